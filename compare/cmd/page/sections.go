@@ -85,6 +85,10 @@ var sections = []section{
 			{"Violations of a guarantee", `^Violations of a guarantee`},
 			{"Worse results in a comparison", `^Worse results`},
 		},
+		optionalRows: []rowSelector{
+			{"Plans that were cut short because of their cost", `^Plans that were cut short`},
+			{"Lowest share of the plans in which a check could fail", `^Lowest share`},
+		},
 	},
 	{
 		title: "Inside applications",

@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// LatestRelease is the commit of the library's latest release.
-const LatestRelease = "00e29814ed3d64ffa506eb14a488a97be5e7aecc"
+// LatestRelease is the baseline: the newest commit that applications are known to use.
+const LatestRelease = "c86596fa564ca2aba747612fac488127bf778fd6"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

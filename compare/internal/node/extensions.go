@@ -5,6 +5,7 @@ package node
 
 import (
 	"context"
+	"iter"
 	"time"
 )
 
@@ -23,6 +24,9 @@ type ExtendedLibrary interface {
 // Extensions are the methods of a node that v0.7.0 lacks.
 type Extensions interface {
 	WaitSettled(ctx context.Context, minMembers int) error
+	Forget(ctx context.Context, name string) error
+	// Sync runs a push/pull with the named member.
+	Sync(ctx context.Context, name string) error
 	// Records returns the members and the recently gone nodes, sorted by name.
 	Records() []Record
 	// Metrics returns the node's metrics by their names without the common prefix.
@@ -55,7 +59,9 @@ type Broadcaster interface {
 // Map is an lwwmap.Map of strings.
 type Map interface {
 	Set(key, value string) error
+	Delete(key string) error
 	Get(key string) (value string, found bool)
+	All() iter.Seq2[string, string]
 	Receive(msg []byte) (key string, isNew bool)
 	State() []byte
 	Merge(state []byte)

@@ -15,6 +15,7 @@ import (
 // Message types (W5).
 const (
 	ping          = 0
+	indirectPing  = 1
 	ack           = 2
 	suspect       = 3
 	alive         = 4
@@ -24,6 +25,8 @@ const (
 	user          = 8
 	compressed    = 9
 	encrypted     = 10
+	nack          = 11
+	checksum      = 12
 	errorResponse = 13
 	label         = 244
 )

@@ -4,6 +4,7 @@ package search
 // the members, and the callbacks that faults affect.
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
@@ -28,16 +29,19 @@ type app struct {
 	startedAt time.Duration
 	joinedAt  time.Duration
 	stoppedAt time.Duration
-	isPassive bool
+	joinsLate bool  // the process can meet other nodes before it calls Join on the cluster
 	exit      Exit  // set as soon as the process begins to stop
 	lastLeave *call // nil unless exit is exitLeave
 
-	numUpdates   int
-	events       []event
-	members      map[string]node.Member // according to the events
-	misbehaves   misbehavior
-	numCallbacks int                    // callbacks that are being delayed
-	lastRecords  map[string]node.Record // the member table at the last inspection
+	numUpdates     int
+	events         []event
+	members        map[string]node.Member // according to the events
+	misbehaves     misbehavior
+	isInEvent      bool
+	breach         string                 // the first violation of the rules for callbacks
+	numRefutations float64                // at the last inspection
+	numCallbacks   int                    // callbacks that are being delayed
+	lastRecords    map[string]node.Record // the member table at the last inspection
 }
 
 // event is a call of the event delegate.
@@ -71,18 +75,22 @@ func newApp(s *simulation, p *process) *app {
 func (a *app) callbacks() node.Callbacks {
 	su := a.sim.setup
 	c := node.Callbacks{
-		Started:             func(n node.Node) { a.sim.locked(func() { a.node = n }) },
-		Changed:             a.notifyEvent,
-		Seen:                a.lookUp,
-		BeforeGetBroadcasts: func() { a.work(su.GetBroadcastsDelay) },
+		Started:    func(n node.Node) { a.sim.locked(func() { a.node = n }) },
+		Changed:    a.notifyEvent,
+		Seen:       a.lookUp,
+		Conflicted: func(_, _ node.Member) { a.countCallback("NotifyConflict") },
+		BeforeGetBroadcasts: func() {
+			a.countCallback("GetBroadcasts")
+			a.work(su.GetBroadcastsDelay)
+		},
 	}
 	if su.hasDelegate() {
 		a.sharer, c.Delegate = newSharer(a)
 	}
 	if su.AckSize > 0 || su.AckDelay > 0 || su.PingCompleteDelay > 0 {
-		c.AckPayload = make([]byte, su.AckSize)
+		c.AckPayload = a.sim.ackPayloadOf(nameOf(a.process.Number))
 		c.BeforeAck = func() { a.work(su.AckDelay) }
-		c.PingCompleted = func(string, time.Duration, []byte) { a.work(su.PingCompleteDelay) }
+		c.PingCompleted = a.notifyPingComplete
 	}
 	if su.Vetting || su.NotifyMergeDelay > 0 {
 		c.RejectMerge = a.notifyMerge
@@ -91,6 +99,23 @@ func (a *app) callbacks() node.Callbacks {
 		c.RejectAlive = a.notifyAlive
 	}
 	return c
+}
+
+// ackPayloadOf returns what a node adds to its acks.
+func (s *simulation) ackPayloadOf(name string) []byte {
+	return []byte(strings.Repeat(name, s.setup.AckSize)[:s.setup.AckSize])
+}
+
+func (a *app) notifyPingComplete(from string, rtt time.Duration, payload []byte) {
+	s := a.sim
+	a.countCallback("NotifyPingComplete")
+	s.activity.add("sum of reported round trips, s", rtt.Seconds())
+	// An ack lacks the payload if AckPayload is slow, and the ack of a twin always does.
+	if len(payload) > 0 && !bytes.Equal(payload, s.ackPayloadOf(from)) {
+		s.locked(func() { a.recordBreach("gets the ack payload %.20q from %s", payload, from) })
+	}
+	s.activity.add("bytes of ack payloads", float64(len(payload)))
+	a.work(s.setup.PingCompleteDelay)
 }
 
 func (a *app) hasJoined() bool {
@@ -123,9 +148,9 @@ func (a *app) work(delay time.Duration) {
 
 // workInLockedCallback is work for the callbacks during which v0.7.0 holds a mutex. It does not delay
 // them under v0.7.0, because virtual time stands still while another goroutine waits for a mutex.
-func (a *app) workInLockedCallback() {
+func (a *app) workInLockedCallback(delay time.Duration) {
 	if a.version != Reference {
-		a.work(0)
+		a.work(delay)
 	}
 }
 
@@ -159,9 +184,19 @@ func (a *app) lookUp(name string) node.Member {
 }
 
 func (a *app) notifyEvent(kind string, m node.Member) {
-	a.workInLockedCallback()
+	a.sim.locked(func() {
+		if a.isInEvent {
+			a.recordBreach("gets two events concurrently")
+		}
+		if strings.HasPrefix(m.Name, strangerPrefix) {
+			a.recordBreach("gets an event for the %s", m.Name)
+		}
+		a.isInEvent = true
+	})
+	a.workInLockedCallback(a.sim.setup.EventDelay)
 	a.sim.mu.Lock()
 	defer a.sim.mu.Unlock()
+	a.isInEvent = false
 	if a.stoppedAt != never {
 		return
 	}
@@ -186,6 +221,16 @@ func (a *app) listsAt(p *process, at time.Duration) (lists bool) {
 	return lists
 }
 
+// addedAt returns the time of the first join event for a process at or after a time, or never.
+func (a *app) addedAt(p *process, after time.Duration) time.Duration {
+	for _, e := range a.events {
+		if e.at >= after && e.kind == "join" && e.member.Name == p.Name {
+			return e.at
+		}
+	}
+	return never
+}
+
 // removedAt returns the time of the first leave event for a process at or after a time, or never.
 func (a *app) removedAt(p *process, after time.Duration) time.Duration {
 	for _, e := range a.events {
@@ -199,7 +244,8 @@ func (a *app) removedAt(p *process, after time.Duration) time.Duration {
 var errRejected = errors.New("rejected by the application")
 
 func (a *app) notifyAlive(m node.Member) error {
-	a.workInLockedCallback()
+	a.countCallback("NotifyAlive")
+	a.workInLockedCallback(0)
 	share := a.misbehavior().rejectedShare
 	if share > 0 && m.Name != nameOf(a.process.Number) && simnet.Random(0, m.Name).Float64() < share {
 		return errRejected
@@ -208,6 +254,7 @@ func (a *app) notifyAlive(m node.Member) error {
 }
 
 func (a *app) notifyMerge([]node.Member) error {
+	a.countCallback("NotifyMerge")
 	a.work(a.sim.setup.NotifyMergeDelay)
 	if a.misbehavior().rejectsMerges {
 		return errRejected

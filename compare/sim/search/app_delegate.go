@@ -4,6 +4,7 @@ package search
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"sync"
 )
@@ -57,11 +58,11 @@ func (d *delegate) NotifyMsg(msg []byte) {
 		return
 	}
 	su := d.sim.setup
-	switch tag, id := decode(msg); tag {
+	switch tag, _ := decode(msg); tag {
 	case tagStatus:
 		d.work(su.NotifyMsgDelay)
 	case tagWrite, tagRelayed:
-		w, isNew := d.receiveWrite(id, tag == tagWrite)
+		w, isNew := d.receiveWrite(msg)
 		if !isNew {
 			return
 		}
@@ -73,7 +74,8 @@ func (d *delegate) NotifyMsg(msg []byte) {
 }
 
 // receiveWrite records a broadcast, and reports whether it is new to the process.
-func (d *delegate) receiveWrite(id int, isFromOrigin bool) (w *write, isNew bool) {
+func (d *delegate) receiveWrite(msg []byte) (w *write, isNew bool) {
+	tag, id := decode(msg)
 	s := d.sim
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,22 +83,32 @@ func (d *delegate) receiveWrite(id int, isFromOrigin bool) (w *write, isNew bool
 	if w == nil || d.stoppedAt != never {
 		return nil, false
 	}
-	now := s.Net.Now()
-	if isFromOrigin {
-		arrivals, hasArrived := d.replica.direct[id]
-		if !hasArrived {
-			arrivals.from = now
-		}
-		arrivals.to = now
-		d.replica.direct[id] = arrivals
+	if !bytes.Equal(msg, encode(tag, id, w.size)) {
+		d.recordBreach("gets a corrupted broadcast of %s", w)
 	}
+	now := s.Net.Now()
 	d.replica.received.add(w, now)
-	return w, d.replica.held.add(w, now)
+	isNew = d.replica.held.add(w, now)
+	if tag == tagWrite {
+		d.recordDirect(w, isNew)
+	}
+	return w, isNew
 }
 
-func (d *delegate) LocalState(bool) (state []byte) {
+func (d *delegate) LocalState(isJoin bool) []byte {
+	d.countCallback(Metric(fmt.Sprintf("LocalState(%t)", isJoin)))
+	d.work(d.sim.setup.LocalStateDelay)
+	return d.save()
+}
+
+func (d *delegate) MergeRemoteState(state []byte, isJoin bool) {
+	d.countCallback(Metric(fmt.Sprintf("MergeRemoteState(%t)", isJoin)))
+	d.work(d.sim.setup.MergeDelay)
+	d.load(state)
+}
+
+func (d *delegate) save() (state []byte) {
 	s := d.sim
-	d.work(s.setup.LocalStateDelay)
 	if !s.setup.hasState() {
 		return nil
 	}
@@ -110,14 +122,17 @@ func (d *delegate) LocalState(bool) (state []byte) {
 	return state
 }
 
-func (d *delegate) MergeRemoteState(state []byte, _ bool) {
+func (d *delegate) load(state []byte) {
 	s := d.sim
-	d.work(s.setup.MergeDelay)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for line := range bytes.Lines(state) {
 		tag, id := decode(line)
-		if w := s.writeWithID(id); tag == tagRelayed && w != nil && d.stoppedAt == never {
+		w := s.writeWithID(id)
+		switch {
+		case tag != tagRelayed || w == nil || len(line) < w.size+1:
+			d.recordBreach("gets a corrupted user state: %.40q", line)
+		case d.stoppedAt == never:
 			d.replica.held.add(w, s.Net.Now())
 		}
 	}
@@ -151,6 +166,7 @@ func newOwnQueue(a *app) *ownQueue {
 // GetBroadcasts implements Delegate.
 func (q *ownQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	s := q.sim
+	q.countCallback("GetBroadcasts")
 	q.work(s.setup.GetBroadcastsDelay)
 	s.mu.Lock()
 	isQuiet := s.isQuiet

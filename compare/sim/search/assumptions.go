@@ -17,7 +17,7 @@ func (su *Setup) isOrdinary() bool {
 	)
 	c := su.config
 	slowest := max(su.NotifyMsgDelay, su.GetBroadcastsDelay, su.LocalStateDelay, su.MergeDelay,
-		su.NotifyMergeDelay, su.AckDelay, su.PingCompleteDelay, su.WriteDelay, su.DialDelay)
+		su.EventDelay, su.NotifyMergeDelay, su.AckDelay, su.PingCompleteDelay, su.WriteDelay, su.DialDelay)
 	isNetworkOrdinary := su.Loss <= maxLoss && su.SocketQueue == 0 && !su.FirstWriteOnly &&
 		su.roundTrip() <= min(2*c.ProbeInterval, c.TCPTimeout/8)
 	return isNetworkOrdinary && slowest <= maxDelay && su.hasOrdinaryConfig()
@@ -73,15 +73,15 @@ func (p Plan) isForged() bool {
 }
 
 // minSuspicion returns S, the minimum suspicion timeout.
-func (s *simulation) minSuspicion() time.Duration {
-	c := s.setup.config
-	scale := max(1, math.Log10(float64(s.setup.Nodes)))
+func (su *Setup) minSuspicion() time.Duration {
+	c := su.config
+	scale := max(1, math.Log10(float64(su.Nodes)))
 	return time.Duration(float64(c.SuspicionMult) * scale * float64(c.ProbeInterval))
 }
 
 // maxSuspicion returns M, the maximum suspicion timeout.
-func (s *simulation) maxSuspicion() time.Duration {
-	return time.Duration(s.setup.config.SuspicionMaxTimeoutMult) * s.minSuspicion()
+func (su *Setup) maxSuspicion() time.Duration {
+	return time.Duration(su.config.SuspicionMaxTimeoutMult) * su.minSuspicion()
 }
 
 // pushPullPeriod returns P, the time between a node's periodic state exchanges.
@@ -102,7 +102,7 @@ func (s *simulation) detectionBound() time.Duration {
 	}
 	c := s.setup.config
 	numFailed := max(1, len(failed)+s.numForgedNames)
-	return 2*s.maxSuspicion() + time.Duration(numFailed*c.AwarenessMaxMultiplier)*c.ProbeInterval
+	return 2*s.setup.maxSuspicion() + time.Duration(numFailed*c.AwarenessMaxMultiplier)*c.ProbeInterval
 }
 
 // suspicionBound returns the longest time that a suspicion lasts on a node that is not stalled, and
@@ -132,18 +132,20 @@ func (s *simulation) dataAt(at time.Duration) (numBytes, numWrites int) {
 	return numBytes, numWrites
 }
 
-// windowSize is the number of bytes that a connection carries per round trip.
-const windowSize = 256 << 10
-
 // transferTime returns X, the time that one node needs to pass the data that exists at a time to
-// another. The caller holds s.mu.
+// another over the slowest link. The caller holds s.mu.
 func (s *simulation) transferTime(at time.Duration) time.Duration {
+	return s.transferTimeOn(s.setup.narrowestBandwidth(), at)
+}
+
+// transferTimeOn is like transferTime for a link of the given bandwidth, which is 0 if it is unlimited.
+func (s *simulation) transferTimeOn(bandwidth int, at time.Duration) time.Duration {
 	const legacyPacing = 4 * time.Millisecond // per message for a node that does not ack
 	su := s.setup
 	numBytes, numWrites := s.dataAt(at)
-	total := su.roundTrip() * time.Duration(1+numBytes/windowSize)
-	if su.Bandwidth > 0 {
-		total += time.Duration(8*numBytes) * time.Second / time.Duration(su.Bandwidth)
+	total := su.roundTrip() * time.Duration(1+numBytes/su.network().Window(bandwidth))
+	if bandwidth > 0 {
+		total += time.Duration(8*numBytes) * time.Second / time.Duration(bandwidth)
 	}
 	perMessage := su.NotifyMsgDelay + su.WriteDelay + su.GetBroadcastsDelay
 	if s.isMixed() {
@@ -158,13 +160,18 @@ func (s *simulation) fitsInStream() bool {
 	return 4*s.transferTime(s.Net.Now()) <= s.setup.config.TCPTimeout
 }
 
-// stallsStreams reports whether a retransmitted segment can wait in a link's queue for TCPTimeout,
-// so that its stream makes no progress for that long.
+// stallsStreams reports whether a segment can wait in a link's queue for TCPTimeout, so that its stream
+// makes no progress for that long.
 func (su *Setup) stallsStreams() bool {
-	if su.isLossless() || su.Bandwidth == 0 {
+	bandwidth := su.narrowestBandwidth()
+	if bandwidth == 0 {
 		return false
 	}
-	return 8*windowSize*time.Second/time.Duration(su.Bandwidth) >= su.config.TCPTimeout
+	drainTime := time.Duration(8*su.network().Window(bandwidth)) * time.Second / time.Duration(bandwidth)
+	if su.Bufferbloat {
+		return time.Duration(su.Nodes)*drainTime >= su.config.TCPTimeout
+	}
+	return !su.isLossless() && drainTime >= su.config.TCPTimeout
 }
 
 // numTransfers is the multiple of X that the time bounds allow for. A node sends its data to several
@@ -188,15 +195,23 @@ func (s *simulation) largestWrite() (size int) {
 	return size
 }
 
+// numHops returns the number of transfers in a row that take data to every node.
+func (su *Setup) numHops() time.Duration {
+	return time.Duration(math.Ceil(math.Log2(float64(su.Nodes))))
+}
+
+// reconciliationBound returns the time within which Reconcile makes all replicas equal, if X is transfer.
+func (s *simulation) reconciliationBound(transfer time.Duration) time.Duration {
+	return s.pushPullPeriod() + time.Minute + 4*s.setup.numHops()*transfer
+}
+
 // convergenceBound returns the time within which all replicas become equal, and false if the data is
 // too large for any promise. The caller holds s.mu.
 func (s *simulation) convergenceBound() (time.Duration, bool) {
-	transfer := s.transferTime(s.Net.Now())
-	numHops := time.Duration(math.Ceil(math.Log2(float64(s.setup.Nodes))))
 	if s.setup.App == appReconcile && !s.isMixed() {
 		// ckit ends every stream after TCPTimeout, whatever its progress.
 		endsStreams := s.setup.Host == hostCkit || s.setup.stallsStreams()
-		return s.pushPullPeriod() + 4*numHops*transfer + time.Minute, !endsStreams || s.fitsInStream()
+		return s.reconciliationBound(s.transferTime(s.Net.Now())), !endsStreams || s.fitsInStream()
 	}
-	return (numHops + 8) * s.pushPullPeriod(), s.fitsInStream()
+	return (s.setup.numHops() + 8) * s.pushPullPeriod(), s.fitsInStream()
 }

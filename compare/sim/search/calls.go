@@ -23,6 +23,8 @@ const (
 	callBestEffort  callKind = "SendBestEffort"
 	callPing        callKind = "Ping"
 	callWaitSettled callKind = "WaitSettled"
+	callSync        callKind = "Sync"
+	callForget      callKind = "Forget"
 )
 
 // call is a call of a library method.
@@ -35,8 +37,11 @@ type call struct {
 	err    error
 
 	numDeliveries int           // how often the receiver of a message got it
+	deliveredAt   time.Duration // when it last did
+	followsJoin   bool          // the caller has just joined the receiver of the message
 	timeout       time.Duration // the argument of Leave
 	lastWrites    []*write      // the writes just before Leave
+	numKnown      int           // the number of writes that all peers had when WaitSettled was called
 	lacking       knowledge     // what the caller lacked when WaitSettled returned
 }
 
@@ -80,14 +85,27 @@ func (s *simulation) callsOf(kinds ...callKind) (calls []*call) {
 
 // sendMessage sends a direct message with SendReliable or SendBestEffort.
 func (s *simulation) sendMessage(kind callKind, from, to *process) {
-	c := &call{kind: kind, caller: from, peers: []*process{to}}
+	s.send(&call{kind: kind, caller: from, peers: []*process{to}})
+}
+
+// send makes a call that sends a direct message.
+func (s *simulation) send(c *call) {
+	from, to := c.caller, c.peers[0]
 	s.call(c, func() error {
-		msg := encode(tagMessage, c.id, s.setup.MessageSize)
-		if kind == callBestEffort {
-			return from.SendBestEffort(to.Name, msg[:min(len(msg), 100)])
+		if c.kind == callBestEffort {
+			return from.SendBestEffort(to.Name, s.messageOf(c))
 		}
-		return from.SendReliable(to.Name, msg)
+		return from.SendReliable(to.Name, s.messageOf(c))
 	})
+}
+
+// messageOf returns the direct message that a call sends.
+func (s *simulation) messageOf(c *call) []byte {
+	const maxBestEffortSize = 100
+	if c.kind == callBestEffort {
+		return encode(tagMessage, c.id, min(s.setup.MessageSize, maxBestEffortSize))
+	}
+	return encode(tagMessage, c.id, s.setup.MessageSize)
 }
 
 func (s *simulation) ping(from, to *process) {
@@ -125,8 +143,7 @@ func (s *simulation) startWorkload(until time.Duration) {
 	if !su.hasDelegate() {
 		return
 	}
-	const numKeys = 8
-	every("write", su.WriteInterval, func(from, to *process) { s.write(from, fmt.Sprint(to.Number%numKeys), su.WriteSize) })
+	every("write", su.WriteInterval, func(from, to *process) { s.writePeriodically(from, to.Number) })
 	every("message", su.MessageInterval, func(from, to *process) { s.sendMessage(callReliable, from, to) })
 	every("update", su.UpdateInterval, func(from, _ *process) { s.update(from) })
 	for number := range su.Nodes {

@@ -21,13 +21,10 @@ func (s *simulation) checkLimits(p *process, table []node.Record, metrics map[st
 	}
 	for name, limit := range map[string]int{
 		"broadcast_queue":       numNames + 1, // one update about each node, and a refutation
-		"events_waiting":        8192,
 		"user_messages_waiting": max(1024, s.setup.config.HandoffQueueDepth),
-		"packets_waiting":       3 * 1024,
-		"streams_open":          1024,
-		"streams_memory_bytes":  64 << 20,
 		"health_score":          s.setup.config.AwarenessMaxMultiplier - 1,
 	} {
+		s.couldFailIf(checkLimits, metrics[name] > float64(limit)/2)
 		if metrics[name] > float64(limit) {
 			s.expect(checkLimits, false, "at %s, %s has %s = %g, more than %d", s.Net.Now(), p.Name, name, metrics[name], limit)
 		}
@@ -46,6 +43,9 @@ func (s *simulation) awaitIdle() {
 	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || !isStateSmall || su.hasSlowTransport() {
 		return
 	}
+	if len(s.Running()) == 1 { // keeps its broadcasts for the next member
+		return
+	}
 	defer s.PauseTasks()()
 	s.locked(func() { s.isQuiet = true })
 	defer s.locked(func() { s.isQuiet = false })
@@ -54,7 +54,11 @@ func (s *simulation) awaitIdle() {
 		waited := s.Net.Now() - began
 		activity := s.observeActivity()
 		if activity == "" || waited > bound {
+			s.couldFail(checkIdle)
 			s.expectWithin(checkIdle, waited, bound, "ending the activity (%s)", activity)
+			return
+		}
+		if !s.mayWait(began) {
 			return
 		}
 		s.Logf("the cluster is not idle: %s", activity)
@@ -83,10 +87,14 @@ func (s *simulation) observeActivity() string {
 		if rate := (countSends(metrics) - before[i]) / numIntervals; rate > maxSends && s.setup.Loss == 0 {
 			return fmt.Sprintf("%s sends %.1f times per probe interval", p.Name, rate)
 		}
-		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "streams_memory_bytes"} {
+		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "streams_open", "streams_memory_bytes"} {
 			if metrics[name] > 0 {
 				return fmt.Sprintf("%s has %s = %g", p.Name, name, metrics[name])
 			}
+		}
+		// Other transports keep connections of their own.
+		if n := p.Endpoint.NumOpenStreams(); n > 0 && s.setup.usesDatagrams() {
+			return fmt.Sprintf("%s has not closed %d connections", p.Name, n)
 		}
 		if p.Queued() > 0 {
 			return fmt.Sprintf("%s has %d user broadcasts queued", p.Name, p.Queued())

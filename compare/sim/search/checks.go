@@ -17,6 +17,8 @@ const (
 	checkEventsMatch   Check = "1 Events: match Members"
 	checkIncarnations  Check = "2 Incarnations"
 	checkAccuracy      Check = "3 Accuracy"
+	checkRestarts      Check = "3 Accuracy: new processes"
+	checkNoEarlyDeath  Check = "3 Accuracy: no death before the shortest suspicion"
 	checkDetection     Check = "4 Detection"
 	checkSuspicionEnds Check = "4 Detection: suspicions end"
 	checkHealing       Check = "5 Healing"
@@ -29,6 +31,7 @@ const (
 
 	checkLeaveBroadcasts Check = "8 Data at Leave: broadcasts"
 	checkLeaveState      Check = "8 Data at Leave: state"
+	checkLeaveFault      Check = "8 Data at Leave: during a fault"
 	checkLeaveTimeout    Check = "9 Duration of Leave: timeout"
 	checkLeaveCalm       Check = "9 Duration of Leave: calm cluster"
 	checkLeaveTogether   Check = "9 Duration of Leave: all nodes"
@@ -39,30 +42,41 @@ const (
 	checkConvergence  Check = "12 Convergence"
 	checkLimits       Check = "13 Resources: limits"
 	checkIdle         Check = "13 Resources: idle after a fault"
+
+	checkSlowPeerJoin     Check = "14 Slow peers: Join"
+	checkSlowPeerReliable Check = "14 Slow peers: reliable messages"
+	checkSlowPeerSpread   Check = "14 Slow peers: writes"
+	checkSlowPeerLeave    Check = "14 Slow peers: Leave"
 )
 
 // The checks that do not belong to a guarantee.
 const (
+	checkCallbacks      Check = "Rules for callbacks"
+	checkActivity       Check = "Activity within the recorded ranges"
 	checkCompletes      Check = "No panic, hang or leaked goroutine"
 	checkBeatsReference Check = "Not worse than v0.7.0"
-	checkBeatsRelease   Check = "Not worse than the latest release"
+	checkBeatsRelease   Check = "Not worse than the baseline commit"
 )
 
 // Checks lists all checks.
 var Checks = []Check{
-	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkDetection, checkSuspicionEnds,
-	checkHealing,
+	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkRestarts, checkNoEarlyDeath,
+	checkDetection, checkSuspicionEnds, checkHealing,
 	checkReliableOnce, checkReliableSucceeds, checkReliableOutage, checkBroadcastSent, checkBroadcastEnds,
-	checkLeaveBroadcasts, checkLeaveState, checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
+	checkLeaveBroadcasts, checkLeaveState, checkLeaveFault,
+	checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
 	checkSettledKnows, checkSettledTime, checkConvergence, checkLimits, checkIdle,
-	checkCompletes, checkBeatsReference, checkBeatsRelease,
+	checkSlowPeerJoin, checkSlowPeerReliable, checkSlowPeerSpread, checkSlowPeerLeave,
+	checkCallbacks, checkActivity, checkCompletes, checkBeatsReference, checkBeatsRelease,
 }
 
 // Outcome is the result of a run.
 type Outcome struct {
 	Verdicts     map[Check]*Verdict // only of the checks that applied
 	Measurements map[Metric]Measurement
-	NodeTime     time.Duration // the virtual time for which the processes ran, in total
+	Activity     map[Metric]float64 // nil unless Job.MeasuresActivity is set
+	NodeTime     time.Duration      // the virtual time for which the processes ran, in total
+	IsCutShort   bool               // the run has reached the limit of its cost
 }
 
 func newOutcome() Outcome {
@@ -71,8 +85,11 @@ func newOutcome() Outcome {
 
 // Verdict is the result of a check in one run.
 type Verdict struct {
+	// CouldFail is set if the run had the situation that the check is about, such as a crash for the
+	// check of detection. A check also applies to other runs, but passes them trivially.
+	CouldFail bool
 	Violation string  // describes the first violation; empty if there was none
-	BoundUsed float64 // the largest fraction of a time bound that was needed
+	BoundUsed float64 // the largest fraction of a bound that was needed
 }
 
 // verdict records that a check has applied, and returns its verdict.
@@ -89,6 +106,25 @@ func (o Outcome) addViolations(other Outcome) {
 		if v.Violation != "" && o.verdict(check).Violation == "" {
 			o.verdict(check).Violation = v.Violation
 		}
+	}
+}
+
+// findings returns the violations, except those of comparisons.
+func (o Outcome) findings(plan Plan) (findings []Finding) {
+	for _, check := range Checks {
+		if v := o.Verdicts[check]; v != nil && v.Violation != "" && !check.IsComparison() {
+			findings = append(findings, Finding{Plan: plan, Check: check, Description: v.Violation})
+		}
+	}
+	return findings
+}
+
+// couldFail records that the run has the situation that a check is about.
+func (s *simulation) couldFail(check Check) { s.outcome.verdict(check).CouldFail = true }
+
+func (s *simulation) couldFailIf(check Check, condition bool) {
+	if condition {
+		s.couldFail(check)
 	}
 }
 

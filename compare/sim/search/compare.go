@@ -21,7 +21,7 @@ type comparison struct {
 }
 
 // isFair reports whether a difference would be due to the subject. v0.7.0 always runs alone, so a
-// subject that shares the cluster with the latest release would be blamed for that release's faults.
+// subject that shares the cluster with the baseline commit would be blamed for that commit's faults.
 func (c comparison) isFair() bool {
 	return c.baseline != Reference || !slices.Contains(c.plan.Settings, "Mixed="+string(Released))
 }

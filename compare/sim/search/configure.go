@@ -37,6 +37,9 @@ func (s *simulation) configure(p *process, o *node.Options) {
 	base.Endpoint = o.Endpoint
 	base.Keys = o.Keys
 	base.Callbacks = p.App.callbacks()
+	if s.setup.Seeds && p.Number > 0 {
+		base.Seeds = []string{s.seedAddr(s.Process(0))}
+	}
 	*o = base
 	s.configureEndpoint(p)
 }
@@ -66,6 +69,9 @@ func (s *simulation) newAddr() netip.AddrPort {
 // configureEndpoint applies the setup's transport behavior and address translation to a process.
 func (s *simulation) configureEndpoint(p *process) {
 	e := p.Endpoint
+	if s.setup.isSlow(p.Number) {
+		e.SetBandwidth(s.setup.SlowBandwidth)
+	}
 	if s.setup.WriteDelay > 0 || s.setup.DialDelay > 0 {
 		e.BeforeSend(func(to string) error {
 			p.App.work(s.setup.WriteDelay)

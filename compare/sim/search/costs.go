@@ -1,6 +1,6 @@
 package search
 
-// This file lists the known costs, which docs/reference/costs.md explains.
+// This file lists the known costs, which costs.md explains.
 
 import (
 	"math"
@@ -16,8 +16,6 @@ type cost struct {
 	metrics   []Metric
 	maxRatio  float64
 	maxExcess float64
-
-	isNew bool // the cost also applies in comparison with the latest release
 }
 
 // unlimited is the limit of a cost that a timeout or a percentage bounds anyway.
@@ -42,7 +40,6 @@ var costs = []cost{
 		applies:   func(_ Plan, su *Setup) bool { return su.LostHosts > 0 && su.LeaveTimeout < 4*su.roundTrip() },
 		metrics:   []Metric{metricFailed(callClusterStop, false)},
 		maxExcess: unlimited,
-		isNew:     true, // the release presumes a member gone even if it had no time to respond
 	},
 	{
 		situation: "`Leave` with data",
@@ -105,7 +102,6 @@ var costs = []cost{
 		applies:   func(p Plan, su *Setup) bool { return fillsQueue(p, su) && hasShortLeave(p, su) },
 		metrics:   []Metric{metricTraffic},
 		maxRatio:  16,
-		isNew:     true,
 	},
 	{
 		situation: "`GetBroadcasts` never runs empty",
@@ -121,14 +117,12 @@ var costs = []cost{
 			metricLost(callReliable, true), metricHealing,
 		},
 		maxExcess: unlimited,
-		isNew:     true,
 	},
 	{
 		situation: "Data saturates a slow link",
 		applies:   func(p Plan, su *Setup) bool { return saturatesLink(p, su) && hasShortLeave(p, su) },
 		metrics:   []Metric{metricFailed(callLeave, false)},
 		maxExcess: unlimited,
-		isNew:     true, // the handover takes a quarter longer, which decides whether it meets a short timeout
 	},
 	{
 		situation: "ckit over round trips",
@@ -138,7 +132,6 @@ var costs = []cost{
 			metricFailed(callClusterStop, false),
 		},
 		maxExcess: unlimited,
-		isNew:     true,
 	},
 	{
 		situation: "ckit over round trips",
@@ -148,7 +141,9 @@ var costs = []cost{
 	},
 	{
 		situation: "Reliable messages arrive faster",
-		applies:   func(_ Plan, su *Setup) bool { return su.MessageInterval > 0 && su.NotifyMsgDelay > su.MessageInterval },
+		applies: func(_ Plan, su *Setup) bool {
+			return su.hasMap() && su.MessageInterval > 0 && su.NotifyMsgDelay > su.MessageInterval
+		},
 		metrics:   []Metric{metricLost(callReliable, false), metricLost(callReliable, true)},
 		maxExcess: unlimited,
 	},
@@ -199,13 +194,12 @@ var costs = []cost{
 		applies:   func(_ Plan, su *Setup) bool { return su.Mixed == Reference },
 		metrics:   []Metric{metricFailed(callClusterStop, false), metricLongest(callClusterStop, false)},
 		maxExcess: unlimited,
-		isNew:     true, // their Leave times out or not, depending on when exactly the other leaves arrive
 	},
 }
 
 // hasSlowHandover reports whether the acks for a leaving node's data take a noticeable time.
 func hasSlowHandover(_ Plan, su *Setup) bool {
-	return !su.isLossless() || su.roundTrip() > 100*time.Millisecond || su.Bandwidth > 0 || su.NotifyMsgDelay > 0 ||
+	return !su.isLossless() || su.roundTrip() > 100*time.Millisecond || su.narrowestBandwidth() > 0 || su.NotifyMsgDelay > 0 ||
 		su.LeaveTimeout < time.Second
 }
 
@@ -229,7 +223,8 @@ func fillsQueue(p Plan, su *Setup) bool {
 // saturatesLink reports whether the data of a plan can occupy a link for seconds.
 func saturatesLink(p Plan, su *Setup) bool {
 	const maxBandwidth = 10_000_000
-	return 0 < su.Bandwidth && su.Bandwidth <= maxBandwidth && (p.hasStep(stepImport) || fillsQueue(p, su))
+	bandwidth := su.narrowestBandwidth()
+	return 0 < bandwidth && bandwidth <= maxBandwidth && (p.hasStep(stepImport) || fillsQueue(p, su))
 }
 
 // rejoinsWithoutReconcile reports whether nodes join a running cluster in which only push/pulls repair
@@ -246,11 +241,11 @@ func hasRareGossip(_ Plan, su *Setup) bool {
 // isKnownCost reports whether the difference between two values of a metric is a known cost.
 func (c comparison) isKnownCost(metric Metric, value, baseValue float64) bool {
 	su, err := c.plan.setup()
-	if err != nil {
+	if err != nil || c.baseline != Reference {
 		return false
 	}
 	return slices.ContainsFunc(costs, func(k cost) bool {
-		applies := (c.baseline == Reference || k.isNew) && (k.applies == nil || k.applies(c.plan, su))
+		applies := k.applies == nil || k.applies(c.plan, su)
 		isWithinLimit := value <= k.maxRatio*baseValue || value-baseValue <= k.maxExcess
 		return applies && isWithinLimit && slices.Contains(k.metrics, metric)
 	})

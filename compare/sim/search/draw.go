@@ -3,6 +3,7 @@ package search
 // This file draws random plans.
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -21,7 +22,7 @@ type dimension struct {
 
 // ordinaryDimensions describe clusters and applications that are in common use.
 var ordinaryDimensions = []dimension{
-	{"Nodes", 0.9, "3 3 3 3 3 3 3 3 4 4 4 4 4 4 4 4 6 6 6 6 6 6 7 7 7 8 8 8 8 10 10 12 12 16 16 24 40 64"},
+	{"Nodes", 0.9, strings.Repeat("2 2 3 3 3 3 4 4 4 6 6 7 8 8 10 12 ", 3) + "16 16 24 40 64"},
 	{"Host", 0.8, "serf serf ckit ckit dskit dskit custom streams"},
 	{"Preset", 0.3, "wan wan local"},
 	{"Mixed", 0.25, "v0.7.0 v0.7.0 released"},
@@ -30,6 +31,7 @@ var ordinaryDimensions = []dimension{
 	{"Config.Label", 0.2, "search"},
 	{"RoundTrip", 0.4, "20ms 80ms 80ms 250ms 600ms 1.2s"},
 	{"Bandwidth", 0.3, "2000000 2000000 100000000"},
+	{"Bufferbloat", 0.3, "true"},
 	{"Loss", 0.2, "0.01 0.05 0.15"},
 	{"Disorder", 0.08, "true"},
 	{"App", 0.55, "map map reconcile reconcile reconcile reconcile none once status"},
@@ -39,22 +41,24 @@ var ordinaryDimensions = []dimension{
 	{"StartTogether", 0.15, "true"},
 	{"WriteInterval", 0.5, "100ms 500ms 2s"},
 	{"WriteSize", 0.3, "300 1000"},
+	{"SharedKeys", 0.3, "true"},
+	{"Deletions", 0.3, "true"},
 	{"MessageInterval", 0.5, "50ms 200ms 1s"},
 	{"MessageSize", 0.1, "4000"},
 	{"UpdateInterval", 0.1, "300ms 3s"},
 	{"PingInterval", 0.1, "1s"},
 	{"LastWrites", 0.5, "1 3 20 100"},
 	{"Intent", 0.15, "true"},
-	{"LeaveTimeout", 0.3, "10s 30s"},
+	{"LeaveTimeout", 0.4, "1s 10s 10s 30s"},
 	{"LostHosts", 0.3, "1 1 2"},
 	{"StopSpread", 0.4, "30ms 300ms 2s"},
 	{"NotifyMsgDelay", 0.15, "2ms 20ms"},
+	{"EventDelay", 0.2, "1ms 5ms"},
+	{"Config.TCPTimeout", 0.1, "1s"},
 }
 
-// unusualDimensions describe configurations, applications and transports that users could have. A
-// quarter of the plans draw from them.
+// unusualDimensions describe configurations, applications and transports that users could have.
 var unusualDimensions = []dimension{
-	{"Nodes", 0.05, "2"},
 	{"ThirdPreset", 0.1, "lan wan local"},
 	{"SocketQueue", 0.03, "8 32"},
 	{"SharedIP", 0.05, "true"},
@@ -66,6 +70,7 @@ var unusualDimensions = []dimension{
 	{"MetaSize", 0.05, "100 500"},
 	{"AckSize", 0.05, "20 500"},
 	{"DeadSeeds", 0.05, "true"},
+	{"Seeds", 0.1, "true"},
 	{"RejoinInterval", 0.05, "1s 10s"},
 	{"LeaveTimeout", 0.05, "1ms 100ms"},
 	{"NotifyMsgDelay", 0.05, "50ms 1s"},
@@ -76,7 +81,7 @@ var unusualDimensions = []dimension{
 	{"AckDelay", 0.04, "1ms 20ms 300ms"},
 	{"PingCompleteDelay", 0.03, "20ms 2s"},
 	{"OneSlowNode", 0.3, "true"},
-	{"Config.TCPTimeout", 0.03, "100ms 1s 3s 30s"},
+	{"Config.TCPTimeout", 0.03, "100ms 3s 30s"},
 	{"Config.IndirectChecks", 0.03, "0 1 2 5 10"},
 	{"Config.RetransmitMult", 0.04, "1 2 3 6 10"},
 	{"Config.SuspicionMult", 0.04, "1 2 3 5 8"},
@@ -99,20 +104,29 @@ var unusualDimensions = []dimension{
 // Draw returns the plan that a seed determines.
 func Draw(seed uint64) Plan {
 	rng := simnet.Random(seed, "plan")
+	a := pickByWeight(rng, aims, func(a aim) int { return a.weight })
+	isExcluded := func(d dimension) bool { return slices.Contains(strings.Fields(a.excluded), d.name) }
 	var p Plan
-	p.drawSettings(rng, ordinaryDimensions)
-	if rng.IntN(4) == 0 {
-		p.drawSettings(rng, unusualDimensions)
-	}
+	p.drawSettings(rng, slices.DeleteFunc(slices.Clone(ordinaryDimensions), isExcluded))
+	p.drawSettings(rng, a.dimensions)
 	su, err := p.setup()
 	if err != nil {
 		panic(err) // drawSettings has tried these settings
 	}
-	for range 1 + min(int(2*rng.ExpFloat64()), 9) {
-		p.Steps = append(p.Steps, drawStep(rng, su))
+	d := stepDrawer{rng, su}
+	p.Steps = a.steps(d)
+	// Further steps vary the situation, but often take it outside the assumptions of its guarantee.
+	for su.hasBroadLinks() && rng.IntN(4) == 0 {
+		p.Steps = append(p.Steps, d.anyStep())
 	}
-	slices.SortStableFunc(p.Steps, func(a, b Step) int { return int(a.At - b.At) })
+	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
 	return p
+}
+
+// hasBroadLinks reports whether every link can carry the data of any step in a few seconds.
+func (su *Setup) hasBroadLinks() bool {
+	const minBandwidth = 2_000_000
+	return su.narrowestBandwidth() == 0 || su.narrowestBandwidth() >= minBandwidth
 }
 
 // drawSettings adds random settings to the plan, except those that do not work with the earlier
@@ -152,27 +166,28 @@ func withSetting(settings []string, name, value string) []string {
 	return settings
 }
 
-// drawStep returns a random step that works with a setup.
-func drawStep(rng *rand.Rand, su *Setup) Step {
-	var kinds []stepKind
-	for _, kind := range stepKinds() {
-		if kind.requires == nil || kind.requires(su) {
-			kinds = append(kinds, slices.Repeat([]stepKind{kind}, kind.weight)...)
-		}
-	}
-	kind := pick(rng, kinds...)
-	st := kind.draw(stepDrawer{rng, su})
-	st.Kind = kind.name
-	st.At = between(rng, 0, 40*time.Second)
-	st.Node = rng.IntN(su.Nodes)
-	return st
-}
-
-// stepDrawer draws the parameters of steps.
+// stepDrawer draws steps and their parameters.
 type stepDrawer struct {
 	*rand.Rand
 	setup *Setup
 }
+
+// anyStep returns a random step that works with the setup.
+func (d stepDrawer) anyStep() Step {
+	kind := pickByWeight(d.Rand, stepKinds(), func(kind stepKind) int {
+		if kind.requires != nil && !kind.requires(d.setup) {
+			return 0
+		}
+		return kind.weight
+	})
+	st := kind.draw(d)
+	st.Kind = kind.name
+	st.At = between(d.Rand, 0, 40*time.Second)
+	st.Node = d.node()
+	return st
+}
+
+func (d stepDrawer) node() int { return d.IntN(d.setup.Nodes) }
 
 // group returns the number of nodes that a step affects, which is often just one.
 func (d stepDrawer) group() int {
@@ -200,3 +215,12 @@ func between(rng *rand.Rand, least, most time.Duration) time.Duration {
 }
 
 func pick[T any](rng *rand.Rand, values ...T) T { return values[rng.IntN(len(values))] }
+
+// pickByWeight returns a value with a probability in proportion to its weight.
+func pickByWeight[T any](rng *rand.Rand, values []T, weight func(T) int) T {
+	var lots []T
+	for _, value := range values {
+		lots = append(lots, slices.Repeat([]T{value}, weight(value))...)
+	}
+	return pick(rng, lots...)
+}

@@ -26,10 +26,10 @@ type Finding struct {
 // comparisonChecks maps each baseline to its check.
 var comparisonChecks = map[Version]Check{Reference: checkBeatsReference, Released: checkBeatsRelease}
 
-// RequiredChecks returns the checks that must apply to some plans of a search with these baselines.
-func RequiredChecks(baselines []Version) (checks []Check) {
+// RandomPlanChecks returns the checks that apply to the random plans of a search with these baselines.
+func RandomPlanChecks(baselines []Version) (checks []Check) {
 	for _, check := range Checks {
-		if !check.IsComparison() {
+		if !check.IsComparison() && check != checkActivity {
 			checks = append(checks, check)
 		}
 	}
@@ -38,6 +38,9 @@ func RequiredChecks(baselines []Version) (checks []Check) {
 	}
 	return checks
 }
+
+// IsStatistical reports whether a violation of the check already rests on a series of runs.
+func (c Check) IsStatistical() bool { return c == checkActivity || c.IsComparison() }
 
 // IsComparison reports whether the check compares the subject with another version.
 func (c Check) IsComparison() bool {
@@ -55,20 +58,14 @@ func baselineOf(check Check) (Version, bool) {
 	return "", false
 }
 
-// Examine runs a plan. It returns the verdicts of the checks that applied, and the violations.
-func (e *Examiner) Examine(plan Plan, seed uint64) (map[Check]*Verdict, []Finding) {
-	outcome := e.runSubject(plan, seed)
+// Examine runs a plan, and returns the subject's outcome and the violations.
+func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
+	outcome := e.runSubject(Job{Plan: plan, Seed: seed})
 	var worse []Finding
 	for _, baseline := range e.Baselines {
 		worse = append(worse, e.compare(comparison{plan, baseline}, outcome, seed)...)
 	}
-	var findings []Finding
-	for _, check := range Checks {
-		if v := outcome.Verdicts[check]; v != nil && v.Violation != "" && !check.IsComparison() {
-			findings = append(findings, Finding{Plan: plan, Check: check, Description: v.Violation})
-		}
-	}
-	return outcome.Verdicts, append(findings, worse...)
+	return outcome, append(outcome.findings(plan), worse...)
 }
 
 // compare returns the metrics in which the subject is worse than a baseline. outcome is the subject's
@@ -83,6 +80,7 @@ func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings
 	}
 	check := comparisonChecks[c.baseline]
 	verdict := outcome.verdict(check)
+	verdict.CouldFail = true
 	// The metrics share their further pairs, because they are often worse for the same reason.
 	further := &pairSeries{examiner: e, comparison: c, firstSeed: seed + 1}
 	for _, metric := range c.worseMetrics(pair{outcome, base}) {
@@ -97,14 +95,15 @@ func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings
 	return findings
 }
 
-// runSubject runs a plan with the subject. A run that fails violates checkCompletes.
-func (e *Examiner) runSubject(plan Plan, seed uint64) Outcome {
-	outcome, err := e.Run(Job{Plan: plan, Subject: e.Subject, Seed: seed})
+// runSubject runs a job with the subject. A run that fails violates checkCompletes.
+func (e *Examiner) runSubject(j Job) Outcome {
+	j.Subject = e.Subject
+	outcome, err := e.Run(j)
 	if err != nil {
 		outcome = newOutcome()
 		outcome.verdict(checkCompletes).Violation = err.Error()
 	}
-	outcome.verdict(checkCompletes)
+	outcome.verdict(checkCompletes).CouldFail = true
 	e.NumRuns++
 	e.NodeTime += outcome.NodeTime
 	return outcome
@@ -127,13 +126,13 @@ func (ps *pairSeries) at(index int) (pair, error) {
 		if err != nil {
 			return pair{}, err
 		}
-		ps.pairs = append(ps.pairs, pair{ps.examiner.runSubject(c.plan, seed), base})
+		ps.pairs = append(ps.pairs, pair{ps.examiner.runSubject(Job{Plan: c.plan, Seed: seed}), base})
 	}
 	return ps.pairs[index], nil
 }
 
-// Reproduce runs a plan up to numRuns times, and returns a violation of the same kind as f if one
-// occurs.
+// Reproduce runs a plan with a seed up to numRuns times, and returns a violation of the same kind as f if
+// one occurs. A comparison runs its usual series instead.
 func (e *Examiner) Reproduce(f Finding, plan Plan, seed uint64, numRuns int) (Finding, bool) {
 	f.Plan = plan
 	if baseline, isComparison := baselineOf(f.Check); isComparison {
@@ -143,8 +142,8 @@ func (e *Examiner) Reproduce(f Finding, plan Plan, seed uint64, numRuns int) (Fi
 		f.Description = description
 		return f, isWorse
 	}
-	for i := range uint64(numRuns) {
-		if v := e.runSubject(plan, seed+i).Verdicts[f.Check]; v != nil && v.Violation != "" {
+	for range numRuns {
+		if v := e.runSubject(Job{Plan: plan, Seed: seed}).Verdicts[f.Check]; v != nil && v.Violation != "" {
 			f.Description = v.Violation
 			return f, true
 		}

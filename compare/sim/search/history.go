@@ -25,6 +25,7 @@ type faultClass int
 const (
 	pause       faultClass = iota // the node is off the network
 	stall                         // its process does not run
+	saturation                    // its link has more data than it can pass in time
 	disturbance                   // any other fault of its network, its application or its name
 	absence                       // it is leaving, has left or has stopped
 )
@@ -76,11 +77,17 @@ func (h *history) beginFault(class faultClass, numbers ...int) (end func()) {
 	}
 }
 
-// recordPastFault records a fault that has already ended.
-func (h *history) recordPastFault(class faultClass, number int, during span) {
+// recordSaturation records that the link of a node is saturated during a span.
+func (h *history) recordSaturation(number int, during span) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.faults = append(h.faults, &fault{span: during, class: class, number: number})
+	for _, f := range h.faults {
+		if f.class == saturation && f.number == number && f.overlaps(during) {
+			f.to = max(f.to, during.to)
+			return
+		}
+	}
+	h.faults = append(h.faults, &fault{span: during, class: saturation, number: number})
 }
 
 // recordHealed records that all member lists are right.
@@ -137,6 +144,20 @@ func (h *history) downtime(number int, during span, classes ...faultClass) (tota
 		total = min(total+f.length(), never)
 	}
 	return total
+}
+
+// lastChange returns when a fault of a node last began or ended, up to a time.
+func (h *history) lastChange(number int, until time.Duration) (at time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, f := range h.faults {
+		for _, edge := range []time.Duration{f.from, f.to} {
+			if f.affects(number) && edge <= until {
+				at = max(at, edge)
+			}
+		}
+	}
+	return at
 }
 
 // isCalm reports whether all member lists were right before a span, and nothing has happened from

@@ -250,7 +250,7 @@ func (s *simulation) measureCalls(kind callKind, isFaulty bool) {
 		if s.isDuringFault(c) != isFaulty || s.isInterrupted(c) {
 			continue
 		}
-		failed.add(c.err != nil)
+		failed.add(c.err != nil || s.losesLastWrites(c))
 		lost.add(c.numDeliveries == 0)
 		longest = max(longest, c.length())
 	}
@@ -270,6 +270,12 @@ func (s *simulation) measureCalls(kind callKind, isFaulty bool) {
 	if kind == callReliable || kind == callBestEffort {
 		m[metricLost(kind, isFaulty)] = Measurement{Value: lost.percent(), Margin: marginPercent}
 	}
+}
+
+// losesLastWrites reports whether no other process has got the writes that preceded the Leave of a single
+// node. Such a call has failed whatever it returns.
+func (s *simulation) losesLastWrites(c *call) bool {
+	return c.kind == callLeave && slices.ContainsFunc(c.lastWrites, func(w *write) bool { return !s.isHeldByPeer(w, never-1) })
 }
 
 // nearCall returns the time around the start of a call. It does not depend on the duration of the

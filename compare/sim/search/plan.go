@@ -61,7 +61,12 @@ const (
 	returnMoved   Return = "moved"   // at a new address
 	returnSwapped Return = "swapped" // at the old address of another node of its group
 	returnPassive Return = "passive" // at its old address, where it waits to be found before it joins
+
+	returnRestored Return = "restored" // at a new address, with the user state that it had
+	returnTogether Return = "together" // at a new address; the group's nodes join each other first
 )
+
+var returns = []Return{"", returnSame, returnMoved, returnSwapped, returnPassive, returnRestored, returnTogether}
 
 // String returns the step's kind and those fields that are not zero.
 func (st Step) String() string {
@@ -119,7 +124,7 @@ func (p Plan) setup() (*Setup, error) {
 			return nil, fmt.Errorf("search: step %q has a negative number", st)
 		case !slices.Contains([]Exit{"", exitCrash, exitVanish, exitLeave}, st.Exit):
 			return nil, fmt.Errorf("search: unknown Exit %q", st.Exit)
-		case !slices.Contains([]Return{"", returnSame, returnMoved, returnSwapped, returnPassive}, st.Return):
+		case !slices.Contains(returns, st.Return):
 			return nil, fmt.Errorf("search: unknown Return %q", st.Return)
 		}
 	}

@@ -2,8 +2,9 @@ package search
 
 // This file defines the data of the applications, and records when each process had which write.
 //
-// Each node writes its own keys. A write has an ID, which is its index in simulation.writes, so the
-// write with the higher ID replaces the other.
+// A write has an ID, which is its index in simulation.writes, so the write with the higher ID replaces
+// the other. An lwwmap decides in the same way, because all clocks agree and two nodes never write a
+// key in the same millisecond.
 
 import (
 	"bytes"
@@ -25,6 +26,9 @@ type write struct {
 	origin *process
 	at     time.Duration
 
+	isDeletion  bool
+	numArrivals int // the number of other processes whose maps have applied the write
+
 	replacedAt  time.Duration // when the origin wrote the key again
 	isQueued    bool          // the origin has queued the write as a broadcast
 	finished    chan struct{} // closed when the origin's TransmitLimitedQueue is done with it
@@ -36,12 +40,45 @@ func (w *write) String() string {
 	return fmt.Sprintf("write %d (%s, %d bytes, at %.3f s)", w.id, w.key, w.size, w.at.Seconds())
 }
 
-// write makes a process write one of its keys. It returns nil if the process cannot write.
+// write makes a process write one of its own keys. It returns nil if the process cannot write.
 func (s *simulation) write(p *process, key string, size int) *write {
 	if p.App.sharer == nil {
 		return nil
 	}
-	w := &write{key: p.Name + "/" + key, size: size, origin: p, at: s.Net.Now(), replacedAt: never, finished: make(chan struct{})}
+	return s.apply(&write{key: p.Name + "/" + key, size: size, origin: p})
+}
+
+// writePeriodically makes a process write or delete one of a few keys, which choice selects.
+func (s *simulation) writePeriodically(p *process, choice int) {
+	const (
+		numKeys     = 4
+		keyLifetime = 10 * time.Second
+	)
+	su := s.setup
+	w := &write{key: fmt.Sprint(p.Name, "/", choice%numKeys), size: su.WriteSize, origin: p}
+	if su.SharedKeys {
+		w.key = fmt.Sprint("shared/", choice%numKeys)
+	}
+	if su.Deletions {
+		// A map does not tell which deletion it has applied, so a key is deleted only once, and new keys
+		// keep coming.
+		w.key += fmt.Sprint("/", int(s.Net.Now()/keyLifetime))
+		s.locked(func() {
+			w.isDeletion = s.deletions[w.key] == nil && p.App.replica.held.latest(w.key) >= 0
+			if w.isDeletion {
+				s.deletions[w.key] = w
+			}
+		})
+	}
+	s.apply(w)
+}
+
+// apply records a write, and lets its origin share it.
+func (s *simulation) apply(w *write) *write {
+	p := w.origin
+	w.at = s.Net.Now()
+	w.replacedAt = never
+	w.finished = make(chan struct{})
 	s.locked(func() {
 		w.id = len(s.writes)
 		s.writes = append(s.writes, w)
@@ -55,7 +92,11 @@ func (s *simulation) write(p *process, key string, size int) *write {
 }
 
 // sharer spreads the writes of a process.
-type sharer interface{ share(*write) }
+type sharer interface {
+	share(*write)
+	save() (state []byte)
+	load(state []byte)
+}
 
 // newSharer returns the setup's way of sharing data, and the Delegate that belongs to it.
 func newSharer(a *app) (sharer, node.Delegate) {
@@ -76,10 +117,31 @@ type replica struct {
 	held     timeline     // the writes that the process had, by whatever means
 	received timeline     // the writes that arrived as broadcasts
 	direct   map[int]span // the first and the last arrival of each write from its origin, by ID
+
+	// unannounced has the IDs of the writes that were new when they arrived from their origin, which the
+	// process did not list at that moment.
+	unannounced map[int]bool
 }
 
 func newReplica() replica {
-	return replica{held: make(timeline), received: make(timeline), direct: make(map[int]span)}
+	return replica{
+		held: make(timeline), received: make(timeline), direct: make(map[int]span), unannounced: make(map[int]bool),
+	}
+}
+
+// recordDirect records that a write has arrived as a broadcast from its origin. The caller holds
+// simulation.mu.
+func (a *app) recordDirect(w *write, isNew bool) {
+	now := a.sim.Net.Now()
+	arrivals, hasArrived := a.replica.direct[w.id]
+	if !hasArrived {
+		arrivals.from = now
+	}
+	arrivals.to = now
+	a.replica.direct[w.id] = arrivals
+	if _, isListed := a.members[w.origin.Name]; isNew && !isListed {
+		a.replica.unannounced[w.id] = true
+	}
 }
 
 // timeline lists for each key the writes that were the newest so far when they arrived.
@@ -219,14 +281,24 @@ func (s *simulation) writeWithID(id int) *write {
 
 // receiveMessage records a direct message, and reports whether msg is one.
 func (a *app) receiveMessage(msg []byte) bool {
+	s := a.sim
+	a.countCallback("NotifyMsg")
+	if bytes.HasPrefix(msg, []byte(strangerPrefix)) {
+		s.locked(func() { a.recordBreach("gets a message from the %s", msg) })
+	}
 	tag, id := decode(msg)
 	if tag != tagMessage {
 		return false
 	}
-	s := a.sim
 	s.locked(func() {
-		if id < len(s.calls) {
-			s.calls[id].numDeliveries++
+		if id >= len(s.calls) {
+			return
+		}
+		c := s.calls[id]
+		c.numDeliveries++
+		c.deliveredAt = s.Net.Now()
+		if !bytes.Equal(msg, s.messageOf(c)) {
+			a.recordBreach("gets a corrupted message from %s", c)
 		}
 	})
 	a.work(s.setup.NotifyMsgDelay)

@@ -4,7 +4,6 @@ package search
 
 import (
 	"io"
-	"net/netip"
 	"slices"
 	"sync"
 	"testing/synctest"
@@ -18,6 +17,8 @@ type Job struct {
 	Plan    Plan
 	Subject Version // the version of all nodes, except those that Setup.Mixed selects
 	Seed    uint64  // for the network, and the timing of the applications
+
+	MeasuresActivity bool // fill in Outcome.Activity
 }
 
 // Run runs the job, and logs its events to log, which may be nil. It must be called in a synctest
@@ -31,12 +32,14 @@ func (j Job) Run(log io.Writer) (Outcome, error) {
 	s.runWorkload()
 	if s.recover() {
 		s.awaitIdle()
+		s.checkMapsStayEqual()
 		s.replaceNode()
 	}
 	s.stopCluster()
 	s.Close()
 	s.checkHistory()
 	s.measureHistory()
+	s.measureActivity()
 	return s.outcome, nil
 }
 
@@ -50,7 +53,7 @@ func (s *simulation) form() {
 			gap /= 100
 		}
 		time.Sleep(gap)
-		s.start(number, netip.AddrPort{}, false)
+		s.start(number, startup{})
 	}
 	s.formedAt = s.Net.Now()
 	took, _ := s.awaitHealing(0)
@@ -63,6 +66,8 @@ func (s *simulation) form() {
 func (s *simulation) runWorkload() {
 	began, before := s.Net.Now(), s.Net.Traffic()
 	duration := s.plan.workloadDuration()
+	s.workloadBeganAt = began
+	stopWatching := s.watchActivity()
 	s.startWorkload(began + duration)
 	stepsEnded := make(chan struct{})
 	var steps sync.WaitGroup
@@ -74,6 +79,7 @@ func (s *simulation) runWorkload() {
 		close(stepsEnded)
 	}()
 	s.advance(duration)
+	stopWatching()
 	s.measureTraffic(before, s.Net.Now()-began)
 	for {
 		select {
@@ -89,11 +95,13 @@ func (s *simulation) runWorkload() {
 func (s *simulation) recover() bool {
 	s.Logf("THE FAULTS HAVE ENDED")
 	s.rejoinAfterFaults()
+	s.awaitFastReplicas()
 	began := s.Net.Now()
+	hasDiverged := s.setup.hasState() && s.dataDifference() != ""
 	equalAt := s.watchReplicas()
 	took, isHealed := s.awaitHealing(10 * s.setup.config.ProbeInterval)
 	s.measure(metricHealing, took.Seconds())
-	if !isHealed || !s.setup.hasState() {
+	if !s.setup.hasState() || !(isHealed || s.hasOnlySaturation()) {
 		return isHealed
 	}
 
@@ -101,21 +109,45 @@ func (s *simulation) recover() bool {
 	bound, isPromised := s.convergenceBound()
 	s.mu.Unlock()
 	healedAt := began + took
-	for equalAt() == never && s.Net.Now() <= healedAt+bound && s.Net.Now() <= began+maxWait {
+	for equalAt() == never && s.Net.Now() <= healedAt+bound && s.mayWait(began) {
 		s.advance(time.Second)
 	}
 	converging := max(0, equalAt()-healedAt)
 	s.measureConvergence(min(equalAt(), s.Net.Now()))
 	// A corrupted message can give a replica a value that no node wrote.
 	isPromised = isPromised && s.subject != Reference && s.setup.isOrdinary() && !s.plan.hasStep(stepMutate)
-	if isPromised && min(converging, bound) < maxWait {
+	if isPromised && (equalAt() != never || s.Net.Now() > healedAt+bound) {
+		s.couldFailIf(checkConvergence, hasDiverged)
 		s.expectWithin(checkConvergence, converging, bound, "the convergence of the replicas (%s)", s.dataDifference())
 	}
-	return equalAt() != never
+	return isHealed && equalAt() != never
 }
 
-// maxWait limits the wait for something that an unusual configuration makes very slow.
-const maxWait = 30 * time.Minute
+// hasOnlySaturation reports whether saturated links have been the only fault. The member lists can then be
+// wrong only because of the transfers themselves, which is no excuse for those to fail.
+func (s *simulation) hasOnlySaturation() bool {
+	return !s.history.hasFault(span{0, never}, func(f *fault) bool { return f.class != saturation && !f.isFirst })
+}
+
+// mayWait reports whether a wait that began at a time may continue. It may not if an unusual
+// configuration has made it very long, or if the run has become too expensive. The run then skips to its
+// last phase, and what it has waited for remains unchecked.
+func (s *simulation) mayWait(began time.Duration) bool {
+	const (
+		maxWait = 30 * time.Minute
+
+		// The cost of a run is counted in packets. The limit corresponds to a few seconds of CPU time.
+		maxCost          = 300_000
+		bytesPerPacket   = 3000
+		packetsPerSecond = 5 // what the timers and the inspection of a node cost
+	)
+	traffic := s.Net.Traffic()
+	cost := traffic.Packets + traffic.Streams + traffic.StreamBytes/bytesPerPacket + packetsPerSecond*s.numNodeSeconds
+	if cost > maxCost || s.Net.Now() > began+maxWait {
+		s.outcome.IsCutShort = true
+	}
+	return !s.outcome.IsCutShort
+}
 
 // watchReplicas returns a function that returns when the replicas were first seen to be equal, or
 // never.
@@ -179,15 +211,17 @@ type wrongLists struct {
 func (s *simulation) awaitHealing(stableFor time.Duration) (took time.Duration, isHealed bool) {
 	began := s.Net.Now()
 	var bound time.Duration
-	s.locked(func() { bound = min(s.healingBound(), maxWait) })
-	for !isHealed && s.lastWrong.ofAllAt <= began+bound {
+	s.locked(func() { bound = s.healingBound() })
+	for !isHealed && s.lastWrong.ofAllAt <= began+bound && s.mayWait(began) {
 		s.advance(time.Second)
 		isHealed = s.Net.Now()-max(began, s.lastWrong.ofAllAt) > stableFor
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mustHeal() {
-		s.expectWithin(checkHealing, max(0, s.lastWrong.ofSubjectsAt-began), bound, "healing (%s)", s.lastWrong.ofSubjects)
+		wrongAt := s.lastWrong.ofSubjectsAt
+		s.couldFailIf(checkHealing, !s.history.isFaultless(span{wrongAt - s.setup.minSuspicion(), wrongAt}))
+		s.expectWithin(checkHealing, max(0, wrongAt-began), bound, "healing (%s)", s.lastWrong.ofSubjects)
 	}
 	return max(0, s.lastWrong.ofAllAt-began), isHealed
 }
@@ -202,6 +236,7 @@ func (s *simulation) advance(d time.Duration) {
 		s.observeLists()
 		s.observeLinks()
 		s.numTicks++
+		s.numNodeSeconds += s.setup.Nodes
 		if s.numTicks%ticksPerInspection == 0 {
 			s.inspect()
 		}
@@ -225,24 +260,27 @@ func (s *simulation) observeLists() {
 // observeLinks records a fault for each process whose link is saturated, so that the queue alone
 // exceeds the round trip that its probes or streams allow for.
 func (s *simulation) observeLinks() {
-	if s.setup.Bandwidth == 0 {
+	if s.setup.narrowestBandwidth() == 0 {
 		return
 	}
 	now := s.Net.Now()
 	maxBacklog := min(s.setup.config.ProbeTimeout, s.setup.config.TCPTimeout/8)
 	for _, p := range s.Up() {
-		if backlog := p.Endpoint.Backlog(); backlog > maxBacklog {
-			s.history.recordPastFault(disturbance, p.Number, span{now - time.Second, now + backlog + time.Second})
+		if backlog := p.Endpoint.TakePeakBacklog(); backlog > maxBacklog {
+			s.history.recordSaturation(p.Number, span{now - time.Second, now + backlog + time.Second})
 		}
 	}
 }
 
 // replaceNode lets a new node join the calm cluster, and then lets an old one leave.
 func (s *simulation) replaceNode() {
+	if s.outcome.IsCutShort {
+		return
+	}
 	s.Logf("A NODE IS REPLACED")
 	rng := simnet.Random(s.seed, "replace")
 	leaver := pick(rng, s.Running()...)
-	joiner := s.start(s.addSlot(), netip.AddrPort{}, false)
+	joiner := s.start(s.addSlot(), startup{})
 	s.awaitHealing(5 * s.setup.config.ProbeInterval)
 	s.awaitSettled(joiner)
 	time.Sleep(between(rng, 0, time.Second))
@@ -286,6 +324,7 @@ func (s *simulation) checkHistory() {
 		}
 	}
 	s.checkAccuracy()
+	s.checkRestartAccuracy()
 	s.checkDetection()
 	for _, c := range s.calls {
 		switch c.kind {
@@ -301,4 +340,6 @@ func (s *simulation) checkHistory() {
 		s.checkBroadcast(w)
 	}
 	s.checkDurability()
+	s.checkSlowPeers()
+	s.checkCallbacks()
 }

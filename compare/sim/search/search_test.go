@@ -26,10 +26,14 @@ func TestPlanIsDeterministicAndParses(t *testing.T) {
 
 func TestPlansUseEverySettingAndStep(t *testing.T) {
 	var all strings.Builder
-	for seed := range uint64(2000) {
+	for seed := range uint64(5000) {
 		all.WriteString(" " + Draw(seed).String() + " ")
 	}
-	for _, d := range slices.Concat(ordinaryDimensions, unusualDimensions) {
+	dimensions := slices.Clone(ordinaryDimensions)
+	for _, a := range aims {
+		dimensions = append(dimensions, a.dimensions...)
+	}
+	for _, d := range dimensions {
 		require.True(t, strings.Contains(all.String(), " "+d.name+"="), d.name)
 	}
 	for _, kind := range stepKinds() {
@@ -153,9 +157,10 @@ func TestEveryGuaranteeHasChecks(t *testing.T) {
 }
 
 func TestEveryCostIsDocumented(t *testing.T) {
-	page := readDoc(t, "costs.md")
+	page, err := os.ReadFile("costs.md")
+	require.NoError(t, err)
 	for _, k := range costs {
-		require.True(t, strings.Contains(page, "\n| "+k.situation), k.situation)
+		require.True(t, strings.Contains(string(page), "\n| "+k.situation), k.situation)
 	}
 }
 
@@ -176,8 +181,43 @@ func TestRunAppliesChecksAndMeasures(t *testing.T) {
 			}
 			for _, check := range []Check{checkDetection, checkReliableSucceeds, checkLeaveBroadcasts, checkIdle} {
 				require.Contains(t, o.Verdicts, check)
+				require.True(t, o.Verdicts[check].CouldFail, check)
 				require.Empty(t, o.Verdicts[check].Violation)
 			}
 		})
+	}
+}
+
+// examineFakeActivity records ranges for one source of a figure, and checks another source against them.
+func examineFakeActivity(t *testing.T, recorded, examined func() float64) []Finding {
+	source := recorded
+	e := &Examiner{Run: func(Job) (Outcome, error) {
+		o := newOutcome()
+		o.Activity = map[Metric]float64{"pings": source()}
+		return o, nil
+	}}
+	ranges, findings := e.RecordActivity(Plan{}, 1, nil)
+	require.Empty(t, findings)
+	book, err := ParseRangeBook(RangeBook{"Nodes=3": ranges}.String())
+	require.NoError(t, err)
+	require.Equal(t, ranges, book["Nodes=3"])
+	source = examined
+	return e.ExamineActivity(Plan{}, 1, ranges)
+}
+
+func TestActivityIgnoresChance(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	for range 2000 {
+		require.Empty(t, examineFakeActivity(t, rng.ExpFloat64, rng.ExpFloat64))
+	}
+}
+
+func TestActivityFindsChangeInEitherDirection(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	around := func(mean float64) func() float64 { return func() float64 { return mean * (1 + rng.NormFloat64()/20) } }
+	for _, means := range [][2]float64{{100, 130}, {100, 70}, {0, 1}, {1, 0}} {
+		findings := examineFakeActivity(t, around(means[0]), around(means[1]))
+		require.Len(t, findings, 1, means)
+		require.Equal(t, checkActivity, findings[0].Check)
 	}
 }

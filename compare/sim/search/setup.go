@@ -30,11 +30,15 @@ type Setup struct {
 
 	RoundTrip   time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN
 	Bandwidth   int           // of each host's link, in bits per second
+	Bufferbloat bool          // each stream can fill the queue of a link; otherwise the streams take turns
 	Loss        float64
 	Disorder    bool // some packets arrive twice, or late by up to reorderDelay
 	SocketQueue int
 	SharedIP    bool   // the nodes differ only in their ports
 	Source      Source // the apparent source of incoming traffic
+
+	SlowNodes     int // the number of nodes, counted from the last, whose links have SlowBandwidth
+	SlowBandwidth int
 
 	WriteDelay     time.Duration // how long the transport blocks for each packet
 	DialDelay      time.Duration // how long it blocks for a packet to a vanished host
@@ -48,10 +52,13 @@ type Setup struct {
 	Vetting  bool // every fourth node has an AliveDelegate, and every node a MergeDelegate
 
 	StartTogether bool
+	Seeds         bool // Config.Seeds has the address of the first node
 	DeadSeeds     bool // the first Join also gets the addresses of two vanished hosts
 
 	WriteInterval   time.Duration // between writes, which the nodes make in turn
 	WriteSize       int
+	SharedKeys      bool          // in a map, these writes go to the same keys on all nodes
+	Deletions       bool          // in a map, some of these writes delete their key
 	Heartbeat       time.Duration // between the writes with which each node replaces its previous one
 	MessageInterval time.Duration // between calls to SendReliable, for random pairs of nodes
 	MessageSize     int
@@ -67,6 +74,7 @@ type Setup struct {
 
 	// How long the callbacks take.
 	NotifyMsgDelay     time.Duration // for a new message
+	EventDelay         time.Duration
 	GetBroadcastsDelay time.Duration
 	LocalStateDelay    time.Duration
 	MergeDelay         time.Duration
@@ -198,6 +206,10 @@ func (su *Setup) validate() error {
 		return errors.New("search: ckit and dskit use the LAN preset")
 	case su.Host != hostCustom && (su.WriteDelay > 0 || su.DialDelay > 0 || su.FirstWriteOnly || su.ThirdPreset != ""):
 		return errors.New("search: WriteDelay, DialDelay, FirstWriteOnly and ThirdPreset need Host=custom")
+	case su.SlowNodes < 0 || su.SlowNodes >= su.Nodes || (su.SlowNodes > 0 && su.SlowBandwidth <= 0):
+		return errors.New("search: SlowNodes needs a SlowBandwidth, and at least one fast node")
+	case (su.SharedKeys || su.Deletions) && !su.hasMap():
+		return errors.New("search: SharedKeys and Deletions need a map")
 	case su.App == appNone && !hasOwnTransport:
 		return errors.New("search: every host profile has a Delegate")
 	}
@@ -220,6 +232,17 @@ func (su *Setup) hasDelegate() bool   { return su.App != appNone }
 func (su *Setup) hasMap() bool        { return su.App == appMap || su.App == appReconcile }
 func (su *Setup) hasState() bool      { return su.hasMap() || (su.hasDelegate() && !su.NoState) }
 
+// isSlow reports whether the link of a node has SlowBandwidth.
+func (su *Setup) isSlow(number int) bool { return su.Nodes-su.SlowNodes <= number && number < su.Nodes }
+
+// narrowestBandwidth returns the bandwidth of the slowest link, or 0 if all links are unlimited.
+func (su *Setup) narrowestBandwidth() int {
+	if su.SlowNodes > 0 && (su.Bandwidth == 0 || su.SlowBandwidth < su.Bandwidth) {
+		return su.SlowBandwidth
+	}
+	return su.Bandwidth
+}
+
 // neverRunsEmpty reports whether GetBroadcasts returns something on every call.
 func (su *Setup) neverRunsEmpty() bool {
 	return slices.Contains([]App{appNewest, appList, appStatus, appFill}, su.App)
@@ -235,6 +258,7 @@ func (su *Setup) network() simnet.Conditions {
 		c.Latency = simnet.Plane{Base: su.RoundTrip / 4, Diagonal: su.RoundTrip / 4, Jitter: jitter}
 	}
 	c.Bandwidth = su.Bandwidth
+	c.FairLinks = !su.Bufferbloat
 	c.Loss = su.Loss
 	c.SocketQueue = su.SocketQueue
 	if su.Disorder {

@@ -4,10 +4,11 @@ package search
 
 import (
 	"bytes"
-	"fmt"
 	"io"
 	"runtime"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,7 +24,7 @@ type Version string
 
 const (
 	Current   Version = "current"  // the working tree
-	Released  Version = "released" // the latest release
+	Released  Version = "released" // the baseline commit; see checkout.LatestRelease
 	Reference Version = "v0.7.0"   // hashicorp/memberlist
 )
 
@@ -50,12 +51,16 @@ type simulation struct {
 
 	history  history
 	captured capture
+	activity activity
 	rotation lock // allows one key rotation at a time
 
 	// Only the goroutine that runs the phases uses the following fields.
 	outcome            Outcome
-	numOtherGoroutines int           // the goroutines that existed before the run
-	numTicks           int           // the seconds that advance has let pass
+	numOtherGoroutines int        // the goroutines that existed before the run
+	numTicks           int        // the seconds that advance has let pass
+	numNodeSeconds     int        // the same, times the number of processes
+	suspicions         []sighting // the signs of suspicions that inspect has seen
+	workloadBeganAt    time.Duration
 	lastWrong          wrongLists    // the latest wrong entries that advance has seen
 	formedAt           time.Duration // when the last node of the initial cluster started
 	stopBeganAt        time.Duration // when the whole cluster began to stop
@@ -67,7 +72,8 @@ type simulation struct {
 	slots          []*slot
 	processes      []*process // all that were ever started
 	calls          []*call
-	writes         []*write // by their IDs
+	writes         []*write          // by their IDs
+	deletions      map[string]*write // by their keys
 	numForgedNames int
 	isQuiet        bool // the applications do not offer anything that they have sent before
 }
@@ -94,11 +100,16 @@ func newSimulation(j Job, log io.Writer) (*simulation, error) {
 	s := &simulation{
 		Cluster: cluster.New[*app](o), plan: j.Plan, setup: su, subject: j.Subject, seed: j.Seed, log: log,
 		rotation: make(lock, 1), outcome: newOutcome(), numOtherGoroutines: runtime.NumGoroutine(),
+		deletions: make(map[string]*write),
 	}
 	s.history.now = s.Net.Now
 	s.history.hasLastingConnections = su.Host == hostCkit
 	if j.Plan.hasStep(stepReplay, stepMutate) {
 		s.Net.Watch(s.captured.add)
+	}
+	if j.MeasuresActivity {
+		s.activity.totals = make(map[Metric]float64)
+		s.Net.Watch(s.countMessages)
 	}
 	for range su.Nodes {
 		s.addSlot()
@@ -131,13 +142,12 @@ func (s *simulation) isSubject(p *process) bool {
 // isMixed reports whether some nodes run another version than the subject.
 func (s *simulation) isMixed() bool { return s.versionOf(1) != s.subject }
 
-func nameOf(number int) string { return fmt.Sprint("n", number) }
+func nameOf(number int) string { return "n" + strconv.Itoa(number) }
 
 // numberOf returns the number of the node with a name, and false if the name is forged. The caller
 // holds s.mu.
 func (s *simulation) numberOf(name string) (int, bool) {
-	var number int
-	_, err := fmt.Sscanf(name, "n%d", &number)
+	number, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
 	return number, err == nil && number >= 0 && number < len(s.slots) && nameOf(number) == name
 }
 

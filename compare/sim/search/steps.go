@@ -13,8 +13,14 @@ import (
 // StepKind is the name of a kind of step.
 type StepKind string
 
-// The kinds of steps that the checks or the costs refer to.
+// The kinds of steps that the aims, the checks or the costs refer to.
 const (
+	stepOutage       StepKind = "outage"
+	stepPartition    StepKind = "partition"
+	stepDeaf         StepKind = "deaf"
+	stepMute         StepKind = "mute"
+	stepStall        StepKind = "stall"
+	stepStop         StepKind = "stop"
 	stepBlockPackets StepKind = "block-packets"
 	stepBlockStreams StepKind = "block-streams"
 	stepBlockLarge   StepKind = "block-large"
@@ -52,34 +58,39 @@ func stepKinds() []stepKind {
 	hasDelegate := (*Setup).hasDelegate
 	isVetting := func(su *Setup) bool { return su.Vetting }
 	hasKey := func(su *Setup) bool { return su.KeySize > 0 }
+	isGuarded := func(su *Setup) bool { return su.KeySize > 0 || su.config.Label != "" }
 	hasSlowLinks := func(su *Setup) bool { return su.hasState() && su.Bandwidth > 0 }
 	canForge := func(su *Setup) bool { return !su.isGrafanaHost() }
 	return []stepKind{
-		{"outage", 12, nil, drawOutage, sim.outage},
-		{"partition", 4, nil, drawGroupFault, sim.partition},
+		{stepOutage, 12, nil, drawOutage, sim.outage},
+		{stepPartition, 4, nil, drawGroupFault, sim.partition},
 		{"loss", 2, nil, drawLoss, sim.networkLoss},
 		{"lossy", 1, nil, drawLoss, sim.nodeLoss},
-		{"deaf", 1, nil, drawFault, sim.deafen},
-		{"mute", 1, nil, drawFault, sim.mute},
+		{stepDeaf, 1, nil, drawFault, sim.deafen},
+		{stepMute, 1, nil, drawFault, sim.mute},
 		{"cut", 1, nil, drawGroupFault, sim.cutBothWays},
 		{"cut-one-way", 1, nil, drawGroupFault, sim.cutOneWay},
 		{stepBlockPackets, 1, (*Setup).usesDatagrams, drawFault, sim.blockPackets},
 		{stepBlockStreams, 1, (*Setup).usesDatagrams, drawFault, sim.blockStreams},
 		{stepBlockLarge, 1, (*Setup).usesDatagrams, drawFault, sim.blockLargePackets},
-		{"stall", 6, nil, drawGroupFault, sim.stall},
+		{stepStall, 6, nil, drawGroupFault, sim.stall},
 
-		{"stop", 6, nil, drawStop, sim.stopForGood},
+		{stepStop, 6, nil, drawStop, sim.stopForGood},
 		{stepRestart, 10, nil, drawRestart, sim.restartGroup},
 		{stepRolling, 5, nil, drawRollingRestart, sim.restartRolling},
 		{stepLeaveAndJoin, 7, nil, drawLeaveAndJoin, sim.leaveAndJoin},
 		{"visits", 2, nil, drawVisits, sim.receiveVisitors},
 		{stepTwin, 1, nil, drawFault, sim.startTwin},
+		{"stranger", 3, isGuarded, drawFault, sim.startStrangers},
+		{"forget", 1, nil, drawFault, sim.crashAndForget},
+		{"wait", 1, nil, drawFault, sim.wait},
 
 		{stepBurst, 4, hasDelegate, drawBurst, sim.writeBurst},
 		{stepImport, 4, (*Setup).hasState, drawImport, sim.importData},
 		{stepImport, 25, hasSlowLinks, drawImport, sim.importData}, // only bulk data fills a link
 		{"flood", 1, hasDelegate, drawFlood, sim.flood},
 		{stepUpdate, 2, hasDelegate, drawFault, sim.updateRepeatedly},
+		{"sync", 1, nil, drawFault, sim.syncWithNext},
 		{"rotate", 3, hasKey, drawFault, sim.rotateKey},
 		{stepSlow, 2, nil, drawSlowness, sim.slowDown},
 		{stepRejectAlives, 2, isVetting, drawLoss, sim.rejectAlives},
@@ -120,7 +131,7 @@ func drawRestart(d stepDrawer) Step {
 		For:    pick(d.Rand, 0, time.Second, d.duration()),
 		Count:  d.group(),
 		Exit:   d.exit(),
-		Return: pick(d.Rand, returnSame, returnSame, returnMoved, returnMoved, returnSwapped, returnPassive),
+		Return: pick(d.Rand, returnSame, returnSame, returnMoved, returnMoved, returnSwapped, returnPassive, returnRestored),
 	}
 }
 

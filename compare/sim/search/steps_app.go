@@ -3,6 +3,7 @@ package search
 // This file implements the steps of applications and operators.
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"time"
@@ -55,6 +56,22 @@ func (s *simulation) updateRepeatedly(st Step) {
 		time.Sleep(st.For / numUpdates)
 	}
 }
+
+// syncWithNext waits for Step.For, and then makes a node call Sync with the next node.
+func (s *simulation) syncWithNext(st Step) {
+	time.Sleep(st.For)
+	p := s.target(st)
+	if p == nil || p.App.extensions == nil {
+		return
+	}
+	peer := s.Process((st.Node + 1) % s.setup.Nodes)
+	s.call(&call{kind: callSync, caller: p, peers: []*process{peer}}, func() error {
+		return p.App.extensions.Sync(context.Background(), peer.Name)
+	})
+}
+
+// wait only extends the workload.
+func (s *simulation) wait(st Step) { time.Sleep(st.For) }
 
 // rotateKey replaces the cluster's key. It leaves enough time between the phases for the messages
 // that are in flight.

@@ -3,7 +3,8 @@ package search
 // This file implements the steps that stop and start processes.
 
 import (
-	"net/netip"
+	"bytes"
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -11,7 +12,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// stopForGood stops the affected nodes together, but leaves at least two nodes running.
+// stopForGood stops the affected nodes together, but leaves at least one node running.
 func (s *simulation) stopForGood(st Step) {
 	numbers := s.numbers(st)
 	defer s.lockNodes(numbers)()
@@ -21,7 +22,7 @@ func (s *simulation) stopForGood(st Step) {
 			numRunning++
 		}
 	}
-	s.stopTogether(numbers[:min(len(numbers), max(numRunning-2, 0))], st.Exit)
+	s.stopTogether(numbers[:min(len(numbers), max(numRunning-1, 0))], st.Exit)
 }
 
 // stopTogether stops those of the nodes that are running, and returns their processes.
@@ -60,14 +61,20 @@ func (s *simulation) restart(numbers []int, st Step) (started []*process) {
 	stopped := s.stopTogether(numbers, st.Exit)
 	time.Sleep(time.Until(restartAt))
 	for i, p := range stopped {
-		addr := p.Addr
+		var how startup
 		switch st.Return {
-		case returnMoved:
-			addr = netip.AddrPort{}
+		case "", returnSame:
+			how.addr = p.Addr
+		case returnPassive:
+			how = startup{addr: p.Addr, isPassive: true}
 		case returnSwapped:
-			addr = stopped[(i+1)%len(stopped)].Addr
+			how.addr = stopped[(i+1)%len(stopped)].Addr
+		case returnRestored:
+			how.predecessor = p
+		case returnTogether:
+			how = startup{companions: slices.Clone(started), isInGroup: true}
 		}
-		started = append(started, s.start(p.Number, addr, st.Return == returnPassive))
+		started = append(started, s.start(p.Number, how))
 	}
 	return started
 }
@@ -86,7 +93,7 @@ func (s *simulation) leaveAndJoin(st Step) {
 	time.Sleep(time.Until(joinAt))
 	if p.App.version == Reference || !s.rejoin(p) {
 		s.shutDown(p)
-		s.awaitJoined(s.start(p.Number, p.Addr, false))
+		s.awaitJoined(s.start(p.Number, startup{addr: p.Addr}))
 	}
 	s.writeBurst(st)
 }
@@ -96,7 +103,7 @@ func (s *simulation) leaveAndJoin(st Step) {
 func (s *simulation) receiveVisitors(st Step) {
 	rng := s.randomFor(st)
 	for range st.Items {
-		p := s.start(s.addSlot(), netip.AddrPort{}, false)
+		p := s.start(s.addSlot(), startup{})
 		s.awaitJoined(p)
 		s.write(p, "visit", s.setup.WriteSize)
 		time.Sleep(st.For)
@@ -105,25 +112,77 @@ func (s *simulation) receiveVisitors(st Step) {
 	}
 }
 
+// crashAndForget makes a node vanish, and makes a peer call Forget for it after Step.For.
+func (s *simulation) crashAndForget(st Step) {
+	gone := s.Process(s.firstNumber(st))
+	st.Exit = exitVanish
+	s.stopForGood(st)
+	time.Sleep(st.For)
+	p := s.Process((st.Node + 1) % s.setup.Nodes)
+	if !p.IsRunning() || p.App.extensions == nil {
+		return
+	}
+	s.call(&call{kind: callForget, caller: p}, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		return p.App.extensions.Forget(ctx, gone.Name)
+	})
+}
+
 // startTwin runs a second process with the name of a node, and then lets it crash.
 func (s *simulation) startTwin(st Step) {
 	number := s.firstNumber(st)
 	defer s.history.beginFault(disturbance, number)()
 	o := s.baseOptions(number)
-	o.Endpoint = s.Net.Listen(s.newAddr())
 	o.Keys = s.Keys()
+	s.runOutsider(st, o)
+}
+
+// strangerPrefix begins the names of the nodes that do not belong to the cluster.
+const strangerPrefix = "stranger"
+
+// startStrangers runs nodes that lack the cluster's key or label, or have another one. They try to join.
+func (s *simulation) startStrangers(st Step) {
+	var running sync.WaitGroup
+	run := func(name string, keys [][]byte, label string) {
+		o := s.baseOptions(s.firstNumber(st))
+		o.Name = strangerPrefix + " " + name
+		o.Keys = keys
+		o.Settings = append(slices.Clone(o.Settings), "Label="+label)
+		running.Go(func() { s.runOutsider(st, o) })
+	}
+	label := s.setup.config.Label
+	if label != "" {
+		run("without a label", s.Keys(), "")
+		run("with another label", s.Keys(), label+"2")
+	}
+	if s.setup.KeySize > 0 {
+		run("without a key", nil, label)
+		run("with another key", [][]byte{bytes.Repeat([]byte{2}, s.setup.KeySize)}, label)
+	}
+	running.Wait()
+}
+
+// runOutsider runs a process that the simulation does not track for Step.For. It tries to join the
+// node after the affected one, and sends that node its name.
+func (s *simulation) runOutsider(st Step, o node.Options) {
+	o.Endpoint = s.Net.Listen(s.newAddr())
 	if profile := s.setup.profile(); profile != nil {
 		o.Carrier = profile.NewCarrier(o.Endpoint)
 		o.Defaults = profile.Settings()
 	}
 	o.Delegate = node.NoDelegate{}
-	twin, err := s.versionOf(number).library().Start(o)
+	seed := s.Process((st.Node + 1) % s.setup.Nodes)
+	o.Seen = seed.App.lookUp
+	outsider, err := s.versionOf(s.firstNumber(st)).library().Start(o)
 	if err != nil {
 		panic(err)
 	}
-	seed := s.seedAddr(s.Process((number + 1) % s.setup.Nodes))
-	s.Go(func() { twin.Join(seed) })
+	s.Go(func() {
+		outsider.Join(s.seedAddr(seed))
+		outsider.SendBestEffort(seed.Name, []byte(o.Name))
+	})
 	time.Sleep(st.For)
 	o.Endpoint.Close()
-	twin.Shutdown()
+	outsider.Shutdown()
 }

@@ -41,6 +41,12 @@ func (e extensions) WaitSettled(ctx context.Context, minMembers int) error {
 	return e.list.WaitSettled(ctx, memberlist.SettleOptions{MinMembers: minMembers})
 }
 
+func (e extensions) Forget(ctx context.Context, name string) error { return e.list.Forget(ctx, name) }
+
+func (e extensions) Sync(ctx context.Context, name string) error {
+	return e.list.Sync(ctx, e.list.Member(name))
+}
+
 func (e extensions) Records() []node.Record {
 	statuses := e.list.Snapshot()
 	records := make([]node.Record, len(statuses))

@@ -1,4 +1,4 @@
-// Package released starts nodes of the latest release of this library. See package node.
+// Package released starts nodes of the baseline commit of this library. See package node.
 //
 // The release exists only in the repository's history, so this file is a placeholder. Package
 // checkout builds programs in which a copy of package ours, bound to the release, takes its place.

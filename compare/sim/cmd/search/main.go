@@ -1,11 +1,15 @@
 // Command search looks for violations of the library's guarantees in random plans. See package search.
 //
 //	go run ./sim/cmd/search -n 1000
+//	go run ./sim/cmd/search -n 0 -corpus sim/search/corpus.txt
 //	go run ./sim/cmd/search -plan 'Nodes=3 MessageInterval=50ms; outage For=2.5s' -log /tmp/search.log
 //
-// The first form examines the plans of consecutive seeds, shrinks those that fail, and prints how
-// often each check applied. The second form replays a plan, and prints its verdicts and metrics. The
-// exit status is 1 if a check is violated, or if a search never applies one.
+// The first form examines the plans of consecutive seeds, shrinks those that fail, and prints how often
+// each check could have failed. The second form examines the plans of a corpus, and compares their
+// activity with the ranges in the file of the same name that ends in .ranges. The third form replays a
+// plan, and prints its verdicts and metrics.
+//
+// The exit status is 1 if a check is violated, or if a check could have failed in too few plans.
 package main
 
 import (
@@ -33,9 +37,12 @@ type options struct {
 	only            []string
 	shrinkTimeout   time.Duration
 	mustRecur       bool
+	failsFast       bool
+	isRecording     bool
 	out             string
 
 	plan    *search.Plan
+	seed    uint64
 	numRuns int
 	log     string
 
@@ -71,7 +78,9 @@ func parseFlags() *options {
 		return nil
 	})
 	flag.DurationVar(&o.shrinkTimeout, "shrink", time.Minute, "`time` for shrinking the first violation of each kind")
-	flag.BoolVar(&o.mustRecur, "recur", false, "fail only for a violation that recurs within ten replays")
+	flag.BoolVar(&o.mustRecur, "recur", false, "fail only for a violation that recurs twice in its replays")
+	flag.BoolVar(&o.failsFast, "failfast", false, "stop at the first failure")
+	flag.BoolVar(&o.isRecording, "record", false, "with -corpus: update the ranges instead of checking them")
 	report.OutVar(&o.out, "write the summary to this `directory`")
 
 	flag.Func("plan", "replay this `plan` instead of searching", func(text string) error {
@@ -79,6 +88,7 @@ func parseFlags() *options {
 		o.plan = &plan
 		return err
 	})
+	flag.Uint64Var(&o.seed, "seed", 0, "with -plan: the `seed` of the network and the timing (default: another in each run)")
 	flag.IntVar(&o.numRuns, "times", 10, "with -plan: `number` of runs")
 	flag.StringVar(&o.log, "log", "", "with -plan: write the log of the first run that fails, or of the last run, to this `file`")
 
@@ -118,7 +128,7 @@ func parseVersions(text string, allowed ...search.Version) (versions []search.Ve
 	return versions, nil
 }
 
-// run builds the workers, which also contain the latest release, and searches or replays.
+// run builds the workers, which also contain the baseline commit, and searches or replays.
 func (o *options) run() error {
 	dir, err := os.MkdirTemp("", "search-")
 	if err != nil {

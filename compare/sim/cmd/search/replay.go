@@ -3,6 +3,7 @@ package main
 // This file implements the -plan flag.
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -34,7 +35,7 @@ func (o *options) replay() error {
 
 	numFailed := 0
 	for i := range uint64(o.numRuns) {
-		_, findings := e.Examine(*o.plan, runSeed(o.first+i))
+		_, findings := e.Examine(*o.plan, o.replaySeed(i))
 		for _, f := range findings {
 			fmt.Printf("run %d: %s: %s\n", i+1, f.Check, f.Description)
 			if f.Metric != "" {
@@ -49,6 +50,9 @@ func (o *options) replay() error {
 	}
 	return nil
 }
+
+// replaySeed returns the seed of a replay's run.
+func (o *options) replaySeed(run uint64) uint64 { return cmp.Or(o.seed, runSeed(o.first+run)) }
 
 // printMetrics prints the lowest, the median and the highest value of each metric that is not zero.
 func printMetrics(values map[search.Metric]map[search.Version][]float64) {
@@ -75,7 +79,7 @@ func (o *options) replayWithLog() error {
 		if err := os.WriteFile(o.log, nil, 0o666); err != nil {
 			return err
 		}
-		_, findings := e.Examine(*o.plan, runSeed(o.first+i))
+		_, findings := e.Examine(*o.plan, o.replaySeed(i))
 		for _, f := range findings {
 			fmt.Printf("run %d: %s: %s\n", i+1, f.Check, f.Description)
 		}

@@ -1,6 +1,6 @@
 package main
 
-// This file examines many plans, and prints the findings and the summary.
+// This file examines many plans, and prints the findings.
 
 import (
 	"errors"
@@ -17,20 +17,14 @@ import (
 
 // task is a plan to examine.
 type task struct {
-	name string
-	plan search.Plan
-	seed uint64
+	name         string
+	plan         search.Plan
+	seed         uint64 // of its first run
+	isFromCorpus bool
 }
 
 // runSeed returns the first of the seeds for the runs that belong to a plan's seed.
 func runSeed(seed uint64) uint64 { return seed * 1_000_000 }
-
-// tally counts the results of a check.
-type tally struct {
-	numApplied  int
-	numViolated int
-	boundUsed   float64
-}
 
 // findingKind identifies the findings that probably have the same cause.
 type findingKind struct {
@@ -43,23 +37,19 @@ type searcher struct {
 	*options
 
 	mu          sync.Mutex
-	tallies     map[search.Check]*tally
+	ranges      search.RangeBook
+	summary     summary
 	hasFailed   map[findingKind]bool
-	numExamined int
 	numFailures int
-	numRuns     int
-	nodeTime    time.Duration
 }
 
 // search examines the plans of the corpus and of the seeds.
 func (o *options) search() error {
-	corpus, err := readCorpus(o.corpus)
+	s := &searcher{options: o, hasFailed: make(map[findingKind]bool)}
+	s.summary.tallies = make(map[search.Check]tally)
+	corpus, err := s.loadCorpus()
 	if err != nil {
 		return err
-	}
-	s := &searcher{options: o, tallies: make(map[search.Check]*tally), hasFailed: make(map[findingKind]bool)}
-	for _, check := range search.Checks {
-		s.tallies[check] = new(tally)
 	}
 	tasks := make(chan task)
 	var workers sync.WaitGroup
@@ -71,39 +61,43 @@ func (o *options) search() error {
 		tasks <- t
 	}
 	for seed := o.first; seed < o.first+o.numPlans && (o.duration == 0 || time.Since(began) < o.duration); seed++ {
-		plan := search.Draw(seed)
-		text := plan.String()
-		if !slices.ContainsFunc(o.only, func(word string) bool { return !strings.Contains(text, word) }) {
-			tasks <- task{fmt.Sprint("seed ", seed), plan, seed}
-		}
+		tasks <- task{name: fmt.Sprint("seed ", seed), plan: search.Draw(seed), seed: runSeed(seed)}
 	}
 	close(tasks)
 	workers.Wait()
-	return s.summarize()
+	return s.finish()
 }
 
-// readCorpus reads a file with one plan per line, in which # starts a comment.
-func readCorpus(file string) (tasks []task, err error) {
-	if file == "" {
+// loadCorpus reads the corpus and its ranges, if there is a corpus.
+func (s *searcher) loadCorpus() (tasks []task, err error) {
+	if s.corpus == "" {
 		return nil, nil
 	}
-	text, err := os.ReadFile(file)
-	if err != nil {
+	if tasks, err = readCorpus(s.corpus); err != nil {
 		return nil, err
 	}
-	for i, line := range strings.Split(string(text), "\n") {
-		line, _, _ = strings.Cut(line, "#")
-		if strings.TrimSpace(line) == "" {
-			continue
+	if s.ranges, err = readRanges(s.corpus, tasks); err != nil {
+		return nil, err
+	}
+	for _, t := range tasks {
+		if s.ranges[t.plan.String()] == nil && !s.isRecording {
+			return nil, fmt.Errorf("%s has no ranges in %s; use -record", t.name, rangeFile(s.corpus))
 		}
-		name := fmt.Sprintf("%s:%d", file, i+1)
-		plan, err := search.Parse(line)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
-		tasks = append(tasks, task{name, plan, uint64(i)})
 	}
 	return tasks, nil
+}
+
+// isWanted reports whether a plan still has to be examined.
+func (s *searcher) isWanted(plan search.Plan) bool {
+	text := plan.String()
+	isMissing := func(word string) bool { return !strings.Contains(text, word) }
+	return !s.isAborted() && !slices.ContainsFunc(s.only, isMissing)
+}
+
+func (s *searcher) isAborted() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failsFast && s.numFailures > 0
 }
 
 // work examines plans on one worker process.
@@ -111,54 +105,78 @@ func (s *searcher) work(tasks <-chan task) {
 	e, stop := s.newExaminer("")
 	defer stop()
 	for t := range tasks {
-		verdicts, findings := e.Examine(t.plan, runSeed(t.seed))
-		s.count(verdicts)
-		s.report(e, t, findings)
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.numRuns += e.NumRuns
-	s.nodeTime += e.NodeTime
-}
-
-// count adds the verdicts of a plan to the tallies.
-func (s *searcher) count(verdicts map[search.Check]*search.Verdict) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.numExamined++
-	for check, v := range verdicts {
-		t := s.tallies[check]
-		t.numApplied++
-		t.boundUsed = max(t.boundUsed, v.BoundUsed)
-		if v.Violation != "" {
-			t.numViolated++
+		switch {
+		case !s.isWanted(t.plan):
+		case t.isFromCorpus:
+			s.report(e, t, s.examineCorpusPlan(e, t))
+		default:
+			s.report(e, t, s.examineRandomPlan(e, t))
 		}
 	}
+}
+
+// examineCorpusPlan checks or records the activity in a plan, and returns all violations.
+func (s *searcher) examineCorpusPlan(e *search.Examiner, t task) []search.Finding {
+	s.mu.Lock()
+	ranges := s.ranges[t.plan.String()]
+	s.mu.Unlock()
+	if !s.isRecording {
+		return e.ExamineActivity(t.plan, t.seed, ranges)
+	}
+	ranges, findings := e.RecordActivity(t.plan, t.seed, ranges)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ranges[t.plan.String()] = ranges
+	return findings
+}
+
+// examineRandomPlan adds a plan to the summary, and returns its violations.
+func (s *searcher) examineRandomPlan(e *search.Examiner, t task) []search.Finding {
+	numRuns, nodeTime := e.NumRuns, e.NodeTime
+	outcome, findings := e.Examine(t.plan, t.seed)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.summary.add(outcome)
+	s.summary.numRuns += e.NumRuns - numRuns
+	s.summary.nodeTime += e.NodeTime - nodeTime
+	return findings
 }
 
 // report prints the findings of a plan, with the commands that replay them.
 func (s *searcher) report(e *search.Examiner, t task, findings []search.Finding) {
-	const numReplays = 10
-	seed := runSeed(t.seed) + 1000
 	var text strings.Builder
 	for i, f := range findings {
-		isFailure := true
-		if s.mustRecur {
-			_, isFailure = e.Reproduce(f, f.Plan, seed, numReplays)
-		}
-		if !isFailure {
-			fmt.Fprintf(&text, "%s failed %q once, but not in its replays: %s\n", t.name, f.Check, f.Description)
+		if s.mustRecur && !recurs(e, f, t.seed) {
+			fmt.Fprintf(&text, "%s failed %q, but its replays rarely do: %s\n", t.name, f.Check, f.Description)
 		} else {
-			if s.recordFailure(f) {
-				f = s.shrink(e, f, seed)
+			if s.recordFailure(f) && !t.isFromCorpus {
+				f = s.shrink(e, f, t.seed)
 			}
 			fmt.Fprintf(&text, "%s violates %q: %s\n", t.name, f.Check, f.Description)
 		}
 		if i == len(findings)-1 || f.Plan.String() != t.plan.String() {
-			fmt.Fprintf(&text, "  %s\n", s.replayCommand(f.Plan))
+			fmt.Fprintf(&text, "  %s\n", s.replayCommand(f.Plan, t.seed))
 		}
 	}
 	fmt.Print(&text)
+}
+
+// recurs reports whether a finding is more than a rare accident. Gossip is random, so a time bound holds
+// only with high probability.
+func recurs(e *search.Examiner, f search.Finding, seed uint64) bool {
+	const (
+		numRecurrences = 2
+		maxReplays     = 5 // for each recurrence
+	)
+	if f.Check.IsStatistical() {
+		return true
+	}
+	for range numRecurrences {
+		if _, hasRecurred := e.Reproduce(f, f.Plan, seed, maxReplays); !hasRecurred {
+			return false
+		}
+	}
+	return true
 }
 
 // recordFailure counts a finding, and reports whether it is the first of its kind.
@@ -172,12 +190,12 @@ func (s *searcher) recordFailure(f search.Finding) (isFirst bool) {
 	return isFirst
 }
 
-func (s *searcher) replayCommand(plan search.Plan) string {
+func (s *searcher) replayCommand(plan search.Plan, seed uint64) string {
 	command := "go run ./sim/cmd/search"
 	if s.subject != search.Current {
 		command += fmt.Sprint(" -subject ", s.subject)
 	}
-	return fmt.Sprintf("%s -plan '%s'", command, plan)
+	return fmt.Sprintf("%s -seed %d -plan '%s'", command, seed, plan)
 }
 
 // shrink returns a finding of the same kind with a shorter plan, if it finds one in time.
@@ -188,52 +206,43 @@ func (s *searcher) shrink(e *search.Examiner, f search.Finding, seed uint64) sea
 		if time.Since(began) >= s.shrinkTimeout {
 			return false
 		}
-		seed += 100
-		shorter, recurs := e.Reproduce(f, plan, seed, numReplays)
-		if recurs {
+		shorter, hasRecurred := e.Reproduce(f, plan, seed, numReplays)
+		if hasRecurred {
 			f = shorter
 		}
-		return recurs
+		return hasRecurred
 	})
 	return f
 }
 
-// summarize prints or writes the tallies, and returns an error if the search has failed.
-func (s *searcher) summarize() error {
+// finish writes the ranges and the summary, and returns an error if the search has failed.
+func (s *searcher) finish() error {
 	var errs []error
 	if s.numFailures > 0 {
 		errs = append(errs, fmt.Errorf("%d violations", s.numFailures))
 	}
-	rows := [][]string{{"Check", "Plans to which it applied", "Violations", "Largest share of a time bound"}}
-	numViolations, numWorse := 0, 0
-	for _, check := range search.RequiredChecks(s.baselines) {
-		t := s.tallies[check]
-		if check.IsComparison() {
-			numWorse += t.numViolated
-		} else {
-			numViolations += t.numViolated
-		}
-		used := ""
-		if t.boundUsed > 0 {
-			used = fmt.Sprintf("%.0f%%", 100*t.boundUsed)
-		}
-		rows = append(rows, []string{string(check), fmt.Sprint(t.numApplied), fmt.Sprint(t.numViolated), used})
-		if t.numApplied == 0 && len(s.only) == 0 {
-			errs = append(errs, fmt.Errorf("the check %q never applied", check))
-		}
+	if s.isRecording && s.corpus != "" {
+		errs = append(errs, os.WriteFile(rangeFile(s.corpus), []byte(s.ranges.String()), 0o666))
 	}
-	totals := report.Table(1,
-		[]string{"Extent", ""},
-		[]string{"Plans", fmt.Sprint(s.numExamined)},
-		[]string{"Runs of this library, including repetitions", fmt.Sprint(s.numRuns)},
-		[]string{"Simulated node-hours of those runs", fmt.Sprintf("%.0f", s.nodeTime.Hours())},
-		[]string{"Violations of a guarantee", fmt.Sprint(numViolations)},
-		[]string{"Worse results in a comparison", fmt.Sprint(numWorse)},
-	)
-	text := report.Table(1, rows...) + "\n" + totals
+	if s.isAborted() || s.summary.numPlans == 0 {
+		return errors.Join(errs...)
+	}
+	checks := search.RandomPlanChecks(s.baselines)
+	if len(s.only) == 0 {
+		errs = append(errs, s.summary.checkShares(checks))
+	}
+	text := s.summary.tables(checks)
 	if s.out != "" {
-		command := fmt.Sprintf("make search FIRST=%d N=%d", s.first, s.numExamined)
-		text = report.Provenance(command) + "\n" + text
+		text = report.Provenance(s.searchCommand()) + "\n" + text
 	}
 	return errors.Join(append(errs, report.Write(s.out, "search.txt", text))...)
+}
+
+// searchCommand returns the command that repeats the search.
+func (s *searcher) searchCommand() string {
+	command := fmt.Sprintf("make search FIRST=%d N=%d", s.first, s.summary.numPlans)
+	if len(s.baselines) == 0 {
+		command += " FLAGS='-against none'"
+	}
+	return command
 }

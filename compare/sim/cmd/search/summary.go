@@ -1,0 +1,101 @@
+package main
+
+// This file counts the verdicts of the random plans, and prints the summary.
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/sim/search"
+)
+
+// tally counts the results of a check.
+type tally struct {
+	numCouldFail int
+	numViolated  int
+	boundUsed    float64
+}
+
+// summary holds the results of the random plans.
+type summary struct {
+	tallies     map[search.Check]tally
+	numPlans    int
+	numCutShort int
+	numRuns     int
+	nodeTime    time.Duration
+}
+
+// add adds the outcome of a plan.
+func (su *summary) add(outcome search.Outcome) {
+	su.numPlans++
+	if outcome.IsCutShort {
+		su.numCutShort++
+	}
+	for check, v := range outcome.Verdicts {
+		t := su.tallies[check]
+		t.boundUsed = max(t.boundUsed, v.BoundUsed)
+		if v.CouldFail || v.Violation != "" {
+			t.numCouldFail++
+		}
+		if v.Violation != "" {
+			t.numViolated++
+		}
+		su.tallies[check] = t
+	}
+}
+
+// share returns the fraction of the plans in which a check could have failed.
+func (su *summary) share(check search.Check) float64 {
+	return float64(su.tallies[check].numCouldFail) / float64(su.numPlans)
+}
+
+func percent(fraction float64) string { return fmt.Sprintf("%.0f%%", 100*fraction) }
+
+// tables returns a table of the checks, and one of the totals.
+func (su *summary) tables(checks []search.Check) string {
+	rows := [][]string{{"Check", "Plans in which it could fail", "Violations", "Largest share of a time bound"}}
+	numViolations, numWorse := 0, 0
+	lowestShare := 1.0
+	for _, check := range checks {
+		t := su.tallies[check]
+		if check.IsComparison() {
+			numWorse += t.numViolated
+		} else {
+			numViolations += t.numViolated
+		}
+		used := ""
+		if t.boundUsed > 0 {
+			used = percent(t.boundUsed)
+		}
+		lowestShare = min(lowestShare, su.share(check))
+		rows = append(rows, []string{string(check), percent(su.share(check)), fmt.Sprint(t.numViolated), used})
+	}
+	return report.Table(1, rows...) + "\n" + report.Table(1,
+		[]string{"Extent", ""},
+		[]string{"Plans", fmt.Sprint(su.numPlans)},
+		[]string{"Plans that were cut short because of their cost", fmt.Sprint(su.numCutShort)},
+		[]string{"Lowest share of the plans in which a check could fail", percent(lowestShare)},
+		[]string{"Runs of this library, including repetitions", fmt.Sprint(su.numRuns)},
+		[]string{"Simulated node-hours of those runs", fmt.Sprintf("%.0f", su.nodeTime.Hours())},
+		[]string{"Violations of a guarantee", fmt.Sprint(numViolations)},
+		[]string{"Worse results in a comparison", fmt.Sprint(numWorse)},
+	)
+}
+
+// checkShares returns an error if the plans have lost their aim. Every check should be able to fail in a
+// tenth of the plans. The error needs half of that and enough plans, so that it is not due to chance.
+func (su *summary) checkShares(checks []search.Check) error {
+	const (
+		minShare = 0.05
+		minPlans = 200
+	)
+	var errs []error
+	for _, check := range checks {
+		if su.numPlans >= minPlans && su.share(check) < minShare {
+			errs = append(errs, fmt.Errorf("the check %q could fail in only %s of the plans", check, percent(su.share(check))))
+		}
+	}
+	return errors.Join(errs...)
+}

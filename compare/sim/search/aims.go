@@ -1,0 +1,176 @@
+package search
+
+// This file aims plans at the situations in which a guarantee can fail. Independent settings and
+// steps rarely combine to such a situation, and more rarely to one that also meets its assumptions.
+
+import (
+	"time"
+)
+
+// aim is a family of plans.
+type aim struct {
+	weight     int
+	excluded   string      // the ordinary dimensions that are not drawn
+	dimensions []dimension // drawn after the ordinary ones, whose values they replace
+	steps      func(stepDrawer) []Step
+}
+
+// unsound lists the dimensions that take a plan outside the assumptions of most time bounds.
+const unsound = "Mixed Loss Disorder RoundTrip Config.TCPTimeout "
+
+// heavy lists the dimensions whose traffic alone can saturate a narrow link.
+const heavy = "App Host Preset Compress Bandwidth Bufferbloat WriteInterval WriteSize MessageSize UpdateInterval " +
+	"LastWrites NotifyMsgDelay "
+
+var shortPaths = dimension{"RoundTrip", 0.3, "20ms 80ms"}
+
+var aims = []aim{
+	{weight: 10, steps: drawAnySteps},
+	{weight: 8, steps: drawAnySteps, dimensions: unusualDimensions},
+	{
+		weight: 20, steps: drawCrashAndOutages, excluded: unsound + "Preset Bandwidth",
+		dimensions: []dimension{
+			{"App", 0.7, "queue"},
+			{"Nodes", 1, "2 3 3 4 4 5 6 8"},
+			{"Host", 0.7, "udp serf custom"},
+			{"MessageInterval", 1, "100ms 200ms"},
+			{"WriteInterval", 0.6, "100ms"},
+			shortPaths,
+		},
+	},
+	{
+		weight: 14, steps: drawLongFault, excluded: "RoundTrip Config.TCPTimeout Preset",
+		dimensions: []dimension{
+			{"App", 0.8, "map reconcile reconcile"},
+			{"Host", 0.6, "udp custom dskit"},
+			{"WriteInterval", 1, "500ms 2s"},
+			{"SharedKeys", 0.6, "true"},
+			{"Deletions", 0.6, "true"},
+			shortPaths,
+		},
+	},
+	{
+		weight: 16, steps: drawFaultDuringLeave, excluded: "Mixed",
+		dimensions: []dimension{
+			{"App", 0.9, "queue queue map reconcile"},
+			{"Nodes", 1, "2 2 3 3 3 4 5"},
+			{"LastWrites", 1, "1 3 20"},
+			{"LeaveTimeout", 1, "1s 5s 10s 30s 30s"},
+		},
+	},
+	{
+		weight: 15, steps: drawTransfersToSlowPeers, excluded: unsound + heavy + "LeaveTimeout",
+		dimensions: []dimension{
+			{"App", 1, "reconcile"},
+			{"Nodes", 1, "4 4 4 5 6"},
+			{"Host", 0.3, "serf custom"},
+			{"SlowBandwidth", 1, "128000 256000 512000 512000 1000000 1000000 2000000"},
+			{"SlowNodes", 1, "1 2"},
+			{"Bufferbloat", 0.1, "true"},
+			{"MessageInterval", 1, "500ms"},
+			{"LeaveTimeout", 1, "10s"},
+		},
+	},
+	{
+		weight: 6, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
+		dimensions: []dimension{
+			{"App", 1, "reconcile"},
+			{"Nodes", 1, "2 3 5 5 8"},
+			{"Host", 0.3, "serf custom"},
+			{"Bandwidth", 1, "128000 128000 256000 512000 1000000"},
+			shortPaths,
+		},
+	},
+	{
+		weight: 14, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
+		dimensions: []dimension{
+			{"Nodes", 1, "3 4 5 6 8 12"},
+			{"LastWrites", 0.8, "1 3"},
+			{"LeaveTimeout", 0.8, "10s"},
+			shortPaths,
+		},
+	},
+}
+
+// drawAnySteps returns a few independent steps.
+func drawAnySteps(d stepDrawer) (steps []Step) {
+	for range 1 + min(int(2*d.ExpFloat64()), 9) {
+		steps = append(steps, d.anyStep())
+	}
+	return steps
+}
+
+// drawCrashAndOutages returns a crash, and then outages or stalls that are long enough to raise a
+// suspicion, but so short that no member may be declared dead and no reliable message may be lost.
+func drawCrashAndOutages(d stepDrawer) (steps []Step) {
+	su := d.setup
+	at := between(d.Rand, 0, time.Second)
+	crashed := d.node()
+	if su.Nodes > 2 {
+		steps = append(steps, Step{Kind: stepStop, At: at, Node: crashed, Exit: pick(d.Rand, exitCrash, exitVanish)})
+		at += 2 * su.minSuspicion()
+	}
+	longest := su.minSuspicion() / 2
+	for _, kind := range []StepKind{stepOutage, pick(d.Rand, stepOutage, stepStall)} {
+		survivor := (crashed + 1 + d.IntN(su.Nodes-1)) % su.Nodes
+		steps = append(steps, Step{Kind: kind, At: at, For: between(d.Rand, longest*9/10, longest), Node: survivor})
+		at += longest + min(su.maxSuspicion(), 30*time.Second)
+	}
+	return steps
+}
+
+// drawLongFault returns a fault that outlasts the suspicions, so that lists and replicas diverge.
+func drawLongFault(d stepDrawer) []Step {
+	return []Step{{
+		Kind: pick(d.Rand, stepPartition, stepPartition, stepOutage, stepStall),
+		For:  between(d.Rand, 30*time.Second, time.Minute), Node: d.node(), Count: pick(d.Rand, 0, d.setup.Nodes/2),
+	}}
+}
+
+// drawFaultDuringLeave returns a leave, and a fault of that node or of its peers that begins shortly
+// before the call or during it.
+func drawFaultDuringLeave(d stepDrawer) []Step {
+	leave := Step{Kind: stepStop, At: 5 * time.Second, Node: d.node(), Exit: exitLeave}
+	lead := pick(d.Rand, between(d.Rand, 0, 4*time.Second), between(d.Rand, -20*time.Millisecond, 50*time.Millisecond))
+	fault := Step{
+		Kind: pick(d.Rand, stepOutage, stepOutage, stepOutage, stepStall, stepDeaf, stepMute),
+		At:   leave.At - lead, For: max(lead, 0) + d.duration(), Node: leave.Node,
+	}
+	if d.setup.usesDatagrams() && d.IntN(5) == 0 {
+		fault.Kind = pick(d.Rand, stepBlockPackets, stepBlockStreams)
+	}
+	if d.IntN(3) == 0 {
+		fault.Node = (leave.Node + 1) % d.setup.Nodes
+		fault.Count = d.IntN(d.setup.Nodes)
+	}
+	return []Step{fault, leave}
+}
+
+// drawTransfersToSlowPeers returns an import that occupies the slow links. In the meantime, a fast node
+// writes more, leaves, and joins again with the state that it had.
+func drawTransfersToSlowPeers(d stepDrawer) []Step {
+	const size = 20_000
+	writer := d.IntN(d.setup.Nodes - d.setup.SlowNodes)
+	leaveAt := between(d.Rand, 6*time.Second, 10*time.Second)
+	return []Step{
+		{Kind: stepImport, Node: writer, Items: pick(d.Rand, 75, 75, 110), Size: size},
+		{Kind: stepImport, At: between(d.Rand, 500*time.Millisecond, time.Second), Node: writer, Items: 15, Size: size},
+		{Kind: stepImport, At: leaveAt - time.Millisecond, Node: writer, Items: pick(d.Rand, 1, 15), Size: size},
+		{Kind: stepRestart, At: leaveAt, For: time.Second, Node: writer, Exit: exitLeave, Return: returnRestored},
+	}
+}
+
+// drawImportOnNarrowLinks returns an import that a link needs 3 to 25 s for.
+func drawImportOnNarrowLinks(d stepDrawer) []Step {
+	const size = 4000
+	numBytes := min(d.setup.Bandwidth/8*pick(d.Rand, 3, 6, 12, 25), 1_000_000)
+	return []Step{{Kind: stepImport, Node: d.node(), Items: numBytes / size, Size: size}}
+}
+
+// drawGroupRestart returns the restart of a group whose new processes meet each other first.
+func drawGroupRestart(d stepDrawer) []Step {
+	return []Step{{
+		Kind: stepRestart, For: pick(d.Rand, time.Second, 3*time.Second, 10*time.Second),
+		Node: d.node(), Count: 2 + d.IntN(d.setup.Nodes/2), Exit: d.exit(), Return: returnTogether,
+	}}
+}

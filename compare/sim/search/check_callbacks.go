@@ -1,0 +1,60 @@
+package search
+
+// This file checks what docs/reference/callbacks.md promises about the order and the arguments of
+// callbacks.
+
+import (
+	"fmt"
+	"slices"
+)
+
+// recordBreach records that a callback has seen something that must not happen. The caller holds
+// simulation.mu.
+func (a *app) recordBreach(format string, args ...any) {
+	if a.breach == "" && a.stoppedAt == never {
+		a.breach = fmt.Sprintf("at %s, %s ", a.sim.Net.Now(), nameOf(a.process.Number)) + fmt.Sprintf(format, args...)
+	}
+}
+
+// checkCallbacks checks the callbacks of all subjects.
+func (s *simulation) checkCallbacks() {
+	if s.plan.hasStep(stepMutate) { // corrupts messages on purpose
+		return
+	}
+	s.couldFail(checkCallbacks)
+	for _, p := range s.processes {
+		if s.isSubject(p) {
+			s.expect(checkCallbacks, p.App.breach == "", "%s", p.App.breach)
+		}
+	}
+	if !s.setup.isOrdinary() || s.plan.isForged() {
+		return
+	}
+	for _, c := range s.calls {
+		// An earlier fault may have left a backlog of events, for which calls do not wait.
+		if c.err == nil && s.isSubject(c.caller) && s.history.isFaultless(span{0, c.to}) && c.to < c.caller.App.stoppedAt {
+			s.checkEventsPrecede(c)
+		}
+	}
+}
+
+// checkEventsPrecede checks that the events that a successful call causes come before its return, and
+// before the messages that follow it.
+func (s *simulation) checkEventsPrecede(c *call) {
+	a := c.caller.App
+	switch c.kind {
+	case callJoin:
+		isUncertain := func(seed *process) bool { return seed.App.life > 1 || !s.isMemberDuring(seed, c.span) }
+		isListed := func(seed *process) bool { return a.listsAt(seed, c.to) }
+		if !slices.ContainsFunc(c.peers, isUncertain) {
+			s.expect(checkCallbacks, slices.ContainsFunc(c.peers, isListed), "%s returns before NotifyJoin", c)
+		}
+	case callLeave, callClusterStop:
+		s.expect(checkCallbacks, a.removedAt(c.caller, c.from) <= c.to, "%s returns before NotifyLeave", c)
+	case callReliable, callBestEffort:
+		receiver := c.peers[0]
+		if c.followsJoin && c.numDeliveries > 0 && s.isSubject(receiver) && s.setup.isLossless() {
+			s.expect(checkCallbacks, receiver.App.addedAt(c.caller, 0) <= c.deliveredAt, "%s overtakes NotifyJoin", c)
+		}
+	}
+}
