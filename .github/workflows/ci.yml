@@ -78,7 +78,7 @@ jobs:
     env:
       PART: ${{ matrix.part }}
       # These parts use network namespaces.
-      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "race", "simulations", "oldest", "386", "wine", "stress", "kernel", "hosts"]'), matrix.part) }}
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "race", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts"]'), matrix.part) }}
     steps:
       - uses: actions/checkout@v7
         with:
