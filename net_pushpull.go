@@ -223,14 +223,20 @@ func (ps pushPullStream) respondWithJournal() error {
 	self := ps.manager.config.Name
 	ps.manager.rejections.appendTo(&report, ReasonKeyMismatch, self)
 	certRejectionsOf(ps.manager.config.Transport).appendTo(&report, self)
-	if fault := ps.manager.config.Keyring.fileFault(); fault != nil {
-		report.Notes = append(report.Notes, journalEntry{
-			At: report.Now - time.Since(fault.foundAt).Milliseconds(), Times: 1,
-			Reason: ReasonKeyFileUnusable, Node: self, By: errorText(fault.err),
-		})
-	}
+	report.addFileFault(ReasonKeyFileUnusable, self, ps.manager.config.Keyring.fileFault())
+	report.addFileFault(ReasonTLSFilesUnusable, self, tlsFilesFault(ps.manager.config.Transport))
 	ps.extendDeadline()
 	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
+}
+
+// addFileFault adds an entry for a fault in the files of the node self, unless fault is nil.
+func (s *journalSnapshot) addFileFault(reason ChangeReason, self string, fault *fileFault) {
+	if fault != nil {
+		s.Notes = append(s.Notes, journalEntry{
+			At: s.Now - time.Since(fault.foundAt).Milliseconds(), Times: 1,
+			Reason: reason, Node: self, By: errorText(fault.err),
+		})
+	}
 }
 
 // recordsWithTombstones returns the records to send in a push/pull: the local snapshot and the

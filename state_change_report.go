@@ -162,6 +162,8 @@ func (c Change) Text() string {
 		return "failed a TLS handshake with a peer at " + displayText(c.By) + " because of a rejected certificate"
 	case ReasonKeyFileUnusable:
 		return "cannot load its key file: " + displayText(c.By)
+	case ReasonTLSFilesUnusable:
+		return "cannot load its TLS files: " + displayText(c.By)
 	case ReasonReplaced:
 		return "replaced an earlier process at " + displayText(c.By)
 	}

@@ -3,8 +3,10 @@ package memberlist
 // This file tests how a node reports TLS files that no longer load.
 
 import (
+	"context"
 	"crypto/tls"
 	"log"
+	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -105,6 +107,38 @@ func TestTLSFilesFaultIsHeadlineOfOtherwiseHealthyNode(t *testing.T) {
 		require.Equal(t, "TLS files are not usable", verdict.Text)
 		require.Equal(t, "warning", verdict.Level)
 		require.Equal(t, "Healthy", verdictOf(t, peer.StatusHandler(StatusOptions{})).Text)
+	})
+}
+
+func TestTLSFilesFaultIsInJournalUntilItIsRepaired(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		dir := t.TempDir()
+		m := n.startNodeWithTLSFiles(dir, new(logBuffer), unwrapped)
+		client := n.NewTransport("client")
+		defer client.Shutdown()
+		faults := func() (texts []string) {
+			journal, err := PeekJournal(t.Context(), m.LocalNode().Address(), PeekOptions{
+				TLS:  n.config("client"),
+				Dial: func(ctx context.Context, addr string) (net.Conn, error) { return n.dial(ctx, client, addr) },
+			})
+			require.NoError(t, err)
+			for _, note := range journal.Notes {
+				if note.Reason == ReasonTLSFilesUnusable {
+					texts = append(texts, note.Node.Name+" "+note.Change.Text())
+				}
+			}
+			return texts
+		}
+		path := filepath.Join(dir, "node.key")
+		require.NoError(t, os.Rename(path, path+".old"))
+		time.Sleep(5 * time.Second)
+		requireLen(t, faults(), 1)
+		require.Contains(t, faults()[0], "a cannot load its TLS files: ")
+
+		require.NoError(t, os.Rename(path+".old", path))
+		time.Sleep(5 * time.Second)
+		require.Empty(t, faults())
 	})
 }
 
