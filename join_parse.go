@@ -50,8 +50,27 @@ type joinTarget struct {
 	node   string // node name before the first slash; may be empty
 	lookup lookupKind
 	host   string       // name to look up, or the IP address as written in the entry
-	port   uint16       // 0 if the SRV records supply the ports
+	port   uint16       // the port in the entry, or else the default port
 	ips    []netip.Addr // the host's addresses, if known without a lookup
+
+	// hasSRVPort is set if the entry is an SRV name that is followed by a port.
+	hasSRVPort bool
+}
+
+// srvPort returns the port to use for an SRV record of t that has recordPort. Port 0 cannot be
+// dialed, so it counts as no port.
+func (t joinTarget) srvPort(recordPort uint16) uint16 {
+	replacesRecords := t.lookup == srvLookup && t.hasSRVPort
+	if replacesRecords || recordPort == 0 {
+		return t.port
+	}
+	return recordPort
+}
+
+// needsLookup reports whether entry is valid and has a name to look up.
+func needsLookup(entry string) bool {
+	target, err := parseJoinTarget(entry, maxPort)
+	return err == nil && len(target.ips) == 0
 }
 
 // lookupKind selects the DNS records that an entry stands for.
@@ -142,11 +161,10 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 		return t, withSuspiciousChar(fmt.Errorf("%q is neither a host name nor an IP address", host), host)
 	case lookup == srvLookup && len(t.ips) > 0:
 		return t, fmt.Errorf("the IP address %q has no SRV records: give it without a prefix", host)
-	case lookup == srvLookup && !strings.Contains(rest, ":"):
-		t.port = 0
 	case !hasPrefix && isSRVName(host):
 		t.lookup = srvOrHostLookup
 	}
+	t.hasSRVPort = t.lookup != hostLookup && strings.Contains(rest, ":")
 	return t, nil
 }
 

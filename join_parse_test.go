@@ -70,13 +70,13 @@ func TestJoinParsesLookupPrefixes(t *testing.T) {
 		"dns+[::1]:80":        {host: "::1", port: 80, ips: ipv6},
 		"dns+::1":             {host: "::1", port: 7946, ips: ipv6},
 		"node/dns+host":       {node: "node", host: "host", port: 7946},
-		"dnssrv+_a._b.c":      {lookup: srvLookup, host: "_a._b.c"},
-		"DnsSrvNoA+_a._b.c.":  {lookup: srvLookup, host: "_a._b.c."},
-		"dnssrvnoa+kv.svc:80": {lookup: srvLookup, host: "kv.svc", port: 80},
-		"a:1/dnssrv+kv":       {node: "a:1", lookup: srvLookup, host: "kv"},
+		"dnssrv+_a._b.c":      {lookup: srvLookup, host: "_a._b.c", port: 7946},
+		"DnsSrvNoA+_a._b.c.":  {lookup: srvLookup, host: "_a._b.c.", port: 7946},
+		"dnssrvnoa+kv.svc:80": {lookup: srvLookup, host: "kv.svc", port: 80, hasSRVPort: true},
+		"a:1/dnssrv+kv":       {node: "a:1", lookup: srvLookup, host: "kv", port: 7946},
 
 		// These entries do not have a prefix.
-		"_a._b.c:80":       {lookup: srvOrHostLookup, host: "_a._b.c", port: 80},
+		"_a._b.c:80":       {lookup: srvOrHostLookup, host: "_a._b.c", port: 80, hasSRVPort: true},
 		"dns":              {host: "dns", port: 7946},
 		"dnssrv:80":        {host: "dnssrv", port: 80},
 		"a+b":              {host: "a+b", port: 7946},
@@ -185,16 +185,16 @@ func FuzzParseJoinTarget(f *testing.F) {
 		require.NotEmpty(t, target.host)
 		require.Contains(t, entry, target.host)
 		require.Equal(t, strings.Contains(entry, "/"), target.node != "")
-		require.True(t, target.port != 0 || target.lookup == srvLookup)
+		require.NotZero(t, target.port)
 		// The canonical form of an entry parses to the same target.
 		canonical := map[lookupKind]string{hostLookup: "dns+", srvLookup: "dnssrv+"}[target.lookup] + "[" + target.host + "]"
-		if target.port != 0 {
+		if target.lookup == hostLookup || target.hasSRVPort {
 			canonical += fmt.Sprint(":", target.port)
 		}
 		if target.node != "" {
 			canonical = target.node + "/" + canonical
 		}
-		again, err := parseJoinTarget(canonical, 1)
+		again, err := parseJoinTarget(canonical, 7946)
 		require.NoError(t, err)
 		require.Equal(t, target, again)
 		if len(target.ips) == 1 {

@@ -45,6 +45,7 @@ func TestResolverFollowsSystemConfiguration(t *testing.T) {
 	_, queries := startNameServer(t, "127.0.0.1:53", records, "tcp", "udp")
 
 	m := createOnLoopback(t, loopbackConfig("n1"))
+	m.joiner.resolver.tcpHeadStart = testTCPHeadStart
 	for _, test := range []struct {
 		entry     string
 		want      []string

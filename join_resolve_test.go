@@ -28,8 +28,9 @@ import (
 
 // Lookups against a name server on loopback.
 
-// testQueryTimeout replaces dnsQueryTimeout, to allow for a busy machine.
-const testQueryTimeout = 15 * time.Second
+// testTCPHeadStart replaces dnsTCPHeadStart, so that a busy machine does not cause additional
+// queries over UDP.
+const testTCPHeadStart = 15 * time.Second
 
 // testResolver returns a resolver that reads its name servers from the file at path, and the buffer
 // that receives its log.
@@ -39,7 +40,7 @@ func testResolver(t *testing.T, path string, s *fakeSystemResolver) (*resolver, 
 	cfg := &Config{DNSConfigPath: path, BindPort: 7946, TCPTimeout: time.Hour, Logger: log.New(out, "", 0)}
 	l := newLogger(cfg)
 	r := newResolver(cfg, l)
-	r.queryTimeout = testQueryTimeout
+	r.tcpHeadStart = testTCPHeadStart
 	r.systemIPs, r.systemSRV = s.lookupIPs, s.lookupSRV
 	r.hostsFileIPs = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
 	if path == "" {
@@ -148,14 +149,14 @@ func TestResolverFallsBackOnlyIfInconclusive(t *testing.T) {
 	}{
 		"unknown name":   {dnsZone{}, "none"},
 		"no addresses":   {dnsZone{first + "A": {}, first + "AAAA": {}}, "none"},
-		"dangling CNAME": {dnsZone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
+		"dangling CNAME": {dnsZone{first + "A": {"NXDOMAIN", "web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
 		"only IPv6": {
 			dnsZone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946",
 		},
 		"SERVFAIL, then found": {
 			dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946",
 		},
-		"SERVFAIL, then unknown": {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
+		"SERVFAIL, then unknown": {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, ""},
 		"SERVFAIL for one family": {
 			dnsZone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946",
 		},
@@ -328,7 +329,7 @@ func TestResolverUnknownNameIsUnreachableError(t *testing.T) {
 
 // serveDNSOverPipe connects the resolver to serve instead of a real name server.
 func serveDNSOverPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
-	r.queryTimeout = dnsQueryTimeout // pipes work in virtual time
+	r.tcpHeadStart = dnsTCPHeadStart // pipes work in virtual time
 	t.Helper()
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -342,23 +343,35 @@ func serveDNSOverPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
 	}
 }
 
-// An unresponsive name server delays a join by at most four seconds, whatever the preset.
+// An unresponsive name server delays a join by the timeout and the attempts of its file, which have
+// limits. TCPTimeout only shortens the default.
 func TestResolverBoundsWaitForUnresponsiveServer(t *testing.T) {
-	path := writeResolvConf(t, "192.0.2.1")
-	for configured, want := range map[time.Duration]time.Duration{
-		30 * time.Second: 4 * time.Second,
-		time.Second:      2 * time.Second,
+	for _, test := range []struct {
+		options     string
+		tcpTimeout  time.Duration
+		timeout     time.Duration
+		numAttempts time.Duration
+	}{
+		{"", 30 * time.Second, 5 * time.Second, 2},
+		{"", time.Second, time.Second, 2},
+		{"", time.Millisecond, time.Second, 2},
+		{"timeout:1 attempts:3", 30 * time.Second, time.Second, 3},
+		{"timeout:7 attempts:1", time.Second, 7 * time.Second, 1},
+		{"timeout:0 attempts:-1", 30 * time.Second, time.Second, 1},
+		{"timeout:99999999999999999999 attempts:1000", time.Second, 30 * time.Second, 5},
 	} {
+		path := writeResolvConf(t, "192.0.2.1\noptions "+test.options)
+		want := test.numAttempts * (dnsTCPHeadStart + test.timeout)
 		synctest.Test(t, func(t *testing.T) {
 			s := &fakeSystemResolver{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
 			r, out := testResolver(t, path, s)
-			r.cfg.TCPTimeout = configured
+			r.cfg.TCPTimeout = test.tcpTimeout
 			silent := func() {
 				start := time.Now()
 				list, err := r.resolve(t.Context(), "web.example.com", false)
 				require.NoError(t, err)
 				require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
-				require.Equal(t, want, time.Since(start))
+				require.Equal(t, want, time.Since(start), "%+v", test)
 				require.Contains(t, out.String(), "Name servers do not answer")
 			}
 			serveDNSOverPipe(t, r, func(server net.Conn) { _, _ = io.Copy(io.Discard, server) })
@@ -394,7 +407,7 @@ func TestResolverToleratesDroppedAAAAQueries(t *testing.T) {
 			list, err := r.resolve(t.Context(), "web", false)
 			require.Contains(t, fmt.Sprint(addressStrings(list), err), want)
 			require.Empty(t, s.queries)
-			require.Equal(t, 2*dnsQueryTimeout, time.Since(start))
+			require.Equal(t, 2*(dnsTCPHeadStart+defaultDNSTimeout), time.Since(start))
 		})
 	}
 }
@@ -613,7 +626,7 @@ func TestResolverSRVTargetsAreBounded(t *testing.T) {
 	s := &fakeSystemResolver{srv: map[string][]*net.SRV{}, ips: map[string][]string{}}
 	for i := range 3 * maxSRVTargets {
 		host := fmt.Sprintf("h%d.example.com.", i)
-		s.srv[name] = append(s.srv[name], &net.SRV{Target: host, Port: uint16(i)})
+		s.srv[name] = append(s.srv[name], &net.SRV{Target: host, Port: uint16(i + 1)})
 		s.ips[host] = []string{fmt.Sprintf("10.0.%d.%d", i/250, i%250)}
 	}
 	r, _ := testResolver(t, "", s)

@@ -150,6 +150,9 @@ var (
 		"seed %s answers, but cannot be joined: %s", "addr", "err")
 	seedUnresolved = newLogEvent(slog.LevelWarn, "Failed to resolve a seed",
 		"failed to resolve %s: %s", "addr", "err")
+	seedPortIgnored = newLogEvent(slog.LevelWarn, "Port of a seed is ignored",
+		"The port %s after the SRV name %s is ignored in favor of %s: remove it, or add the prefix dnssrv+",
+		"port", "addr", "used")
 	seedSourceFailed = newLogEvent(slog.LevelWarn, "Failed to get seeds",
 		"", "err")
 	joinFailed = newLogEvent(slog.LevelDebug, "Failed to join",
