@@ -184,6 +184,136 @@ func TestSeedsAreNotStarvedByUnresolvableNames(t *testing.T) {
 	})
 }
 
+// slowLookups replaces the system resolver of a node with one that takes delay to resolve any name
+// to 127.0.0.1, and counts the lookups.
+type slowLookups struct {
+	delay                  time.Duration
+	numStarted, numRunning atomic.Int64
+}
+
+func useSlowLookups(m *Memberlist, delay time.Duration) *slowLookups {
+	s := &slowLookups{delay: delay}
+	m.engine.step(func(*core, instant) { m.joiner.resolver.systemIPs = s.lookupIPs })
+	return s
+}
+
+func (s *slowLookups) lookupIPs(ctx context.Context, _, _ string) ([]netip.Addr, error) {
+	s.numStarted.Add(1)
+	s.numRunning.Add(1)
+	defer s.numRunning.Add(-1)
+	if !sleepContext(ctx, s.delay) {
+		return nil, ctx.Err()
+	}
+	return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
+}
+
+// withSeeds sets the seeds, and the RejoinInterval of docs/deployment.md.
+func withSeeds(seeds ...string) func(*Config) {
+	return func(cfg *Config) { cfg.Seeds, cfg.RejoinInterval = seeds, 5*time.Second }
+}
+
+// The result of a slow lookup is used as soon as it arrives, whether or not the node is alone.
+// Until then, the name is not looked up again, and a node that is alone does not settle.
+func TestSeedsUseResultOfSlowLookup(t *testing.T) {
+	for _, delay := range []time.Duration{3 * time.Second, 12 * time.Second, time.Minute} {
+		for _, isAlone := range []bool{true, false} {
+			runBubble(t, func(t *testing.T) {
+				c, lines := newTestCluster(t), new(logBuffer)
+				c.addNode("seed")
+				m := c.addNode("n1", withSeeds("ring.example.com:1"), func(cfg *Config) { cfg.LogOutput = lines })
+				lookups := useSlowLookups(m, delay)
+				if !isAlone {
+					joinNode(t, c.addNode("n2"), m)
+				}
+				time.Sleep(delay)
+				require.EqualValues(t, 1, lookups.numStarted.Load())
+				require.Equal(t, !isAlone, m.Settled())
+				waitUntil(t, 1100*time.Millisecond, "joined", func() bool { return m.Member("seed") != nil })
+				require.Empty(t, lines.containing("Alone"))
+				require.Empty(t, lines.containing("[WARN]"))
+			})
+		}
+	}
+}
+
+// The first pod of a cluster finds only itself. It settles when the slow lookup has shown that,
+// although the next lookup is soon pending.
+func TestSeedsSettleAloneAfterSlowLookup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const delay = 40 * time.Second
+		lines := new(logBuffer)
+		m := newTestCluster(t).addNode("n1", withSeeds("ring.example.com:1", "ring.example.com:1"),
+			func(cfg *Config) { cfg.LogOutput = lines })
+		useSlowLookups(m, delay)
+		time.Sleep(delay)
+		require.False(t, m.Settled())
+		waitUntil(t, 1100*time.Millisecond, "settled", m.Settled)
+		time.Sleep(5 * delay)
+		requireLen(t, lines.containing("Alone: none of the seeds answers"), 1)
+	})
+}
+
+// While a lookup hangs, the other seeds are contacted at the usual interval. The lookup is replaced
+// after a limit, and ends with Shutdown.
+func TestSeedsAreNotDelayedByHangingLookup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("n1", withSeeds("ring.example.com:9", "127.0.0.1:2"), func(cfg *Config) {
+			cfg.RejoinInterval = 30 * time.Second
+		})
+		lookups := useSlowLookups(m, time.Hour)
+		time.Sleep(2 * time.Second)
+		late := c.addNode("late")
+		waitUntil(t, 5*time.Second, "joined", func() bool { return m.NumMembers() == 2 })
+		time.Sleep(hungLookupTimeout + 2*m.config.RejoinInterval)
+		require.EqualValues(t, 2, lookups.numStarted.Load())
+		require.EqualValues(t, 1, lookups.numRunning.Load())
+
+		require.NoError(t, late.Shutdown())
+		require.Zero(t, measureDuration(func() { require.NoError(t, m.Shutdown()) }))
+		require.Zero(t, lookups.numRunning.Load())
+		synctest.Wait()
+		require.Empty(t, bubbleGoroutines())
+	})
+}
+
+// A SeedSource may return new names in every round while the name servers are down. Their lookups
+// are limited, and an IP address does not have to wait for them.
+func TestSeedsLimitHangingLookups(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		var numCalls atomic.Int64
+		m := c.addNode("n1", withSeeds("127.0.0.1:2"), func(cfg *Config) {
+			cfg.SeedSource = func(context.Context) (entries []string, _ error) {
+				round := numCalls.Add(1)
+				for i := range maxSeedsPerRound {
+					entries = append(entries, fmt.Sprintf("host%d.round%d.example.com", i, round))
+				}
+				return entries, nil
+			}
+		})
+		lookups := useSlowLookups(m, time.Hour)
+		waitUntil(t, time.Minute, "three rounds have ended", func() bool { return numCalls.Load() > 3 })
+		require.EqualValues(t, maxSeedLookups, lookups.numRunning.Load())
+		c.addNode("late")
+		waitUntil(t, 2*m.config.RejoinInterval, "joined", func() bool { return m.NumMembers() == 2 })
+	})
+}
+
+func TestSeedsIgnoreSlowLookupAfterLeave(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		seed := c.addNode("seed")
+		m := c.addNode("n1", withSeeds("ring.example.com:1"))
+		lookups := useSlowLookups(m, 10*time.Second)
+		time.Sleep(2 * time.Second)
+		require.EqualValues(t, 1, lookups.numRunning.Load())
+		require.NoError(t, m.Leave(time.Second))
+		time.Sleep(time.Minute)
+		require.Zero(t, seed.meter.counts[streamsAccepted].Load())
+	})
+}
+
 // A SeedSource may return any number of entries, and different ones each time. Only a limited
 // number are resolved per round.
 func TestSeedsPerRoundAreBounded(t *testing.T) {

@@ -49,7 +49,8 @@ type SettleOptions struct {
 // docs/reference/guarantees.md#settling.
 //
 // A node that is alone and has Seeds, a SeedSource or a PeersFile does not settle until it has
-// tried them once. A name that cannot be resolved delays this, for up to 30 seconds after Create.
+// tried them once, which includes waiting for a slow DNS lookup. If a lookup fails, the node does
+// not settle alone until 30 seconds after Create.
 //
 // A settled node stays settled until it leaves, even if members disappear. WaitSettled then returns
 // immediately, and [Memberlist.Settled] remains true. Use [Memberlist.NumMembers] for the current
