@@ -74,6 +74,44 @@ func TestHandoverSendsAsManyCopiesAsQueue(t *testing.T) {
 	}
 }
 
+func TestHandoverSendsSingleCopyDespiteFailedMembers(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		var numReceived atomic.Int32
+		c.grow(8, countMessages(&numReceived, 0))
+		delegate, queue := queueWithCopies(1)
+		nodes := c.grow(1, delegate, faults.apply)
+		for _, crashed := range nodes[:4] {
+			c.powerOff(crashed, nodes)
+		}
+		block()
+		time.Sleep(10 * time.Millisecond)
+		msgs := queueNumbered(queue, 10, 100)
+		require.NoError(t, nodes[8].Leave(time.Minute))
+		time.Sleep(time.Minute)
+		require.EqualValues(t, len(msgs), numReceived.Load())
+	})
+}
+
+// Fewer than half of the hosts are lost, and the node must find that out within the timeout of Close.
+func TestHandoverOfSingleCopyToleratesLostHostsWhenClusterStops(t *testing.T) {
+	for numRounds := range 8 { // each delay begins the round-robin order at other members
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			c.grow(11, grafanaProbeTiming, new(messageSet).record)
+			delegate, queue := queueWithCopies(1)
+			nodes := c.grow(1, grafanaProbeTiming, delegate)
+			time.Sleep(time.Duration(numRounds)*200*time.Millisecond + 10*time.Millisecond)
+			for _, crashed := range nodes[:5] {
+				c.powerOff(crashed, nodes)
+			}
+			for _, m := range nodes[5:11] {
+				go m.Close()
+			}
+			queueNumbered(queue, 1, 100)
+			require.NoError(t, nodes[11].Close())
+		})
+	}
+}
+
 func TestHandoverDeliversPacketsOnceDespiteLoss(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var numReceived atomic.Int32
