@@ -22,7 +22,8 @@ type dialGate struct {
 	check   func(to Address, report func(err error)) // streamManager.runDialCheck
 
 	sawUDP          bool        // a packet came from a UDP address; used only by the packet reader
-	usesConnections atomic.Bool // packets have arrived, and none came from a UDP address
+	sawConnection   bool        // a packet came from another address; used only by the packet reader
+	usesConnections atomic.Bool // packets are taken to travel over connections; see noteSource
 	hasBlocked      atomic.Bool // a write has taken longer than an ack may take
 
 	mu         sync.Mutex
@@ -49,12 +50,19 @@ const maxDialChecks = 256
 
 // noteSource infers the kind of transport from the source of a received packet, which may be nil.
 // Over UDP, a packet to a vanished host costs nothing, and a dial does not predict its fate.
+//
+// Until its first packet, a custom transport counts as built on connections. When hosts vanish and
+// their nodes restart, the senders of all peers may be stuck for many seconds, and a new process
+// would meanwhile fill its own sender with packets that take minutes to time out.
 func (g *dialGate) noteSource(from net.Addr) {
-	if from == nil || g.sawUDP {
+	if g.sawUDP {
 		return
 	}
-	g.sawUDP = strings.HasPrefix(from.Network(), "udp")
-	if uses := !g.sawUDP; uses != g.usesConnections.Load() {
+	if from != nil {
+		g.sawUDP = strings.HasPrefix(from.Network(), "udp")
+		g.sawConnection = !g.sawUDP
+	}
+	if uses := g.sawConnection; uses != g.usesConnections.Load() {
 		g.usesConnections.Store(uses)
 		g.engine.step(func(c *core, _ instant) { c.setUsesConnections(uses) })
 	}

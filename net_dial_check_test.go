@@ -138,6 +138,42 @@ func TestDialCheckLetsProbesDetectVanishedHosts(t *testing.T) {
 	}
 }
 
+// A node joins while most hosts have vanished, and no peer can send it a packet, which would reveal
+// the kind of its transport. It still sends those hosts only the first ping of each probe.
+func TestDialCheckAppliesBeforeFirstPacket(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := &sharedSenderCluster{testCluster: newTestCluster(t)}
+		nodes := c.grow(4, c.configure)
+		c.vanish(nodes[1:]...)
+		own := &sharedSenderCluster{testCluster: c.testCluster} // counts only the new node's packets
+		own.vanish(nodes[1:]...)
+		c.vanished.Store("new", true) // keeps the seed's packets from the new node
+		joinNode(t, c.addNode("new", own.configure), nodes[0])
+
+		const numProbes = 6
+		time.Sleep(2 * 5 * time.Second) // until the first probe has missed its ack
+		own.numWasted.Store(0)
+		time.Sleep(numProbes * 5 * time.Second)
+		require.LessOrEqual(t, own.numWasted.Load(), int32(numProbes))
+	})
+}
+
+// A restarted node finds its name at the address of its former process, whose host has vanished.
+func TestDialCheckPrecedesPingToFormerAddress(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := &sharedSenderCluster{testCluster: newTestCluster(t)}
+		nodes := c.grow(3, c.configure)
+		require.NoError(t, nodes[2].Shutdown())
+		own := &sharedSenderCluster{testCluster: c.testCluster} // counts only the new node's packets
+		own.vanished.Store("n3", true)
+		restarted := c.addNode("n3", own.configure)
+		joinNode(t, restarted, nodes[0])
+		time.Sleep(time.Minute)
+		require.Zero(t, own.numWasted.Load())
+		require.Equal(t, restarted.LocalNode().Address(), nodes[0].Member("n3").Address())
+	})
+}
+
 // Without dials, nothing protects the sender, but the checks must not hold up detection for good.
 func TestDialCheckDoesNotPreventDetectionIfAllDialsFail(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -175,6 +211,18 @@ func TestDialCheckIsAbsentOverUDP(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(t, 2, nodes[0].NumMembers())
 		require.Zero(t, c.numDials.Load())
+	})
+}
+
+// A transport that does not report the source of its packets is not known to use connections.
+func TestDialCheckEndsWithPacketWithoutSource(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		gate := newTestCluster(t).addNode("n1").outbound.gate
+		gate.noteSource(nil)
+		require.False(t, gate.usesConnections.Load())
+		gate.noteSource(&net.TCPAddr{})
+		gate.noteSource(nil)
+		require.True(t, gate.usesConnections.Load())
 	})
 }
 

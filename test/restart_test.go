@@ -4,9 +4,11 @@ package test
 // the successor has the same name or the same address.
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -268,4 +270,44 @@ func TestRestartUnderNewNameHidesFormerProcess(t *testing.T) {
 		require.NotContains(t, events.all(), "join n5")
 		require.True(t, allSeeAllAlive(c.nodes))
 	})
+}
+
+// All nodes are replaced so quickly that two groups know only each other's former addresses.
+// Reconnecting cannot help, but Seeds or a periodic Join reunites the groups despite their tombstones.
+func TestRestartOfAllNodesIsRepairedByRejoining(t *testing.T) {
+	t.Parallel()
+	for _, useSeeds := range []bool{true, false} {
+		t.Run(fmt.Sprint(useSeeds), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				former := slices.Clone(c.grow(6, routeByAddress))
+				names := localNodeNames(former)
+				var discovered atomic.Pointer[[]string]
+				discovered.Store(new([]string))
+				discover := func(cfg *memberlist.Config) {
+					if useSeeds {
+						cfg.SeedSource = func(context.Context) ([]string, error) { return *discovered.Load(), nil }
+					}
+				}
+
+				c.network.Partition(names[:3])
+				for i, seed := range []int{2, 0, 0, 5, 3, 3} {
+					require.NoError(t, former[i].Shutdown())
+					c.nodes[i] = createNode(t, c.config(names[i]), routeByAddress, discover)
+					joinNode(t, c.nodes[i], c.nodes[seed])
+				}
+				c.network.Heal()
+				time.Sleep(3 * time.Minute)
+				require.Equal(t, names[:3], memberNames(c.nodes[0]))
+				require.Equal(t, names[3:], memberNames(c.nodes[3]))
+
+				current := addresses(c.nodes...)
+				discovered.Store(&current)
+				if !useSeeds {
+					_, err := c.nodes[0].Join(current)
+					require.NoError(t, err)
+				}
+				waitUntil(t, time.Minute, "the groups reunite", func() bool { return allSeeAllAlive(c.nodes) })
+			})
+		})
+	}
 }
