@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -38,18 +39,21 @@ func (c *command) resolveSRV(ctx context.Context, text string) ([]string, error)
 		return nil, err
 	}
 	host, port, _ := net.SplitHostPort(parsed)
-	if !strings.Contains(addr, ":") {
-		port = ""
-	}
+	hasPort := strings.Contains(addr, ":")
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	_, records, err := c.resolver.LookupSRV(ctx, "", "", host)
+	// The target "." means that the service is not available.
+	records = slices.DeleteFunc(records, func(srv *net.SRV) bool { return srv.Target == "." })
 	if len(records) == 0 {
 		return nil, fmt.Errorf("%s: %w", printable(text), cmp.Or(err, errors.New("no SRV records found")))
 	}
 	var addrs []string
 	for _, srv := range records[:min(len(records), maxSRVNodes)] {
-		addr := net.JoinHostPort(srv.Target, cmp.Or(port, strconv.Itoa(int(srv.Port))))
+		addr := net.JoinHostPort(srv.Target, port)
+		if !hasPort && srv.Port != 0 {
+			addr = net.JoinHostPort(srv.Target, strconv.Itoa(int(srv.Port)))
+		}
 		if name != "" {
 			addr = name + "/" + addr
 		}

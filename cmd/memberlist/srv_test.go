@@ -15,7 +15,7 @@ import (
 )
 
 // startNameServer returns a resolver that finds every name at 127.0.0.1. Only kv.test has SRV
-// records, one for each port, in that order of priority.
+// records: one for each port, in that order of priority, and one without a target.
 func startNameServer(t *testing.T, ports ...uint16) *net.Resolver {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -31,6 +31,7 @@ func startNameServer(t *testing.T, ports ...uint16) *net.Resolver {
 		case q.Qtype == dns.TypeA:
 			response.Answer = []dns.RR{&dns.A{Hdr: header, A: net.IP{127, 0, 0, 1}}}
 		case q.Qtype == dns.TypeSRV && q.Name == "kv.test.":
+			response.Answer = []dns.RR{&dns.SRV{Hdr: header, Target: "."}}
 			for i, port := range ports {
 				response.Answer = append(response.Answer, &dns.SRV{Hdr: header, Priority: uint16(i), Port: port, Target: "pod.test."})
 			}
@@ -52,7 +53,7 @@ func TestCommandsAcceptLookupPrefixes(t *testing.T) {
 	second := startNode(t, "second").LocalNode().Port
 	const stopped = 1 // the port of a node that is down
 	env := hostEnvironment()
-	env.resolver = startNameServer(t, stopped, first, second)
+	env.resolver = startNameServer(t, stopped, first, second, 0)
 	env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		if strings.HasSuffix(addr, fmt.Sprint(":", stopped)) {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: net.ErrClosed}
@@ -80,5 +81,5 @@ func TestCommandsAcceptLookupPrefixes(t *testing.T) {
 	c := &command{environment: env, flags: flag.NewFlagSet("doctor", flag.ContinueOnError)}
 	addrs, err := c.parseAddrs(t.Context(), []string{"10.0.0.1", "dnssrv+kv.test."}, 1, 2)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.0.0.1", "pod.test.:1", fmt.Sprint("pod.test.:", first), fmt.Sprint("pod.test.:", second)}, addrs)
+	require.Equal(t, []string{"10.0.0.1", "pod.test.:1", fmt.Sprint("pod.test.:", first), fmt.Sprint("pod.test.:", second), "pod.test.:7946"}, addrs)
 }
