@@ -18,7 +18,7 @@ import (
 )
 
 func (c *command) agent(ctx context.Context, args []string) (int, error) {
-	c.clusterFlags()
+	c.nodeFlags()
 	host, _ := os.Hostname()
 	name := c.flags.String("name", host, "node `name`, which must be unique in the cluster")
 	bind := c.flags.String("bind", "0.0.0.0:7946", "`address` to listen on; port 0 picks a free port")

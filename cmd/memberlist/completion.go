@@ -18,7 +18,7 @@ func (c *command) completion(_ context.Context, args []string) (int, error) {
 	if len(shell) == 0 || shell[0] != "bash" && shell[0] != "zsh" {
 		return 0, errors.New("expected bash or zsh, for example: source <(memberlist completion bash)")
 	}
-	script := fmt.Sprintf(completionScript, strings.Join(c.commands, " "))
+	script := fmt.Sprintf(completionScript, strings.Join(c.commands, " "), strings.Join(transportNames, " "))
 	if shell[0] == "zsh" {
 		script = "autoload -U +X compinit bashcompinit && compinit && bashcompinit\n" + script
 	}
@@ -29,12 +29,13 @@ func (c *command) completion(_ context.Context, args []string) (int, error) {
 	return exitOK, err
 }
 
-// completionScript completes commands, their flags, and files.
+// completionScript completes commands, their flags, transports, and files.
 const completionScript = `_memberlist() {
 	local word=${COMP_WORDS[COMP_CWORD]} words
-	case $COMP_CWORD:$word in
+	case $COMP_CWORD:${COMP_WORDS[COMP_CWORD - 1]}:$word in
 	1:*) words=%q ;;
-	*:-*) words=$(memberlist help "${COMP_WORDS[1]}" | sed -n 's/^  \(-[a-z-]*\).*/\1/p') ;;
+	*:-transport:* | *:--transport:*) words=%q ;;
+	*:*:-*) words=$(memberlist help "${COMP_WORDS[1]}" | sed -n 's/^  \(-[a-z-]*\).*/\1/p') ;;
 	*) COMPREPLY=($(compgen -f -- "$word")); return ;;
 	esac
 	COMPREPLY=($(compgen -W "$words" -- "$word"))

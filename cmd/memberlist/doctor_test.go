@@ -795,3 +795,25 @@ func TestDoctorReportsUnusableKeyFile(t *testing.T) {
 		require.Empty(t, n.runDoctor(args...))
 	})
 }
+
+func TestDoctorReportsUnusableTLSFiles(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := pemFiles(t)
+	content, err := os.ReadFile(key)
+	require.NoError(t, err)
+	nodeKey := filepath.Join(t.TempDir(), "node.key")
+	require.NoError(t, os.WriteFile(nodeKey, content, 0o600))
+	args := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, startTLSNode(t, ca, cert, nodeKey).LocalNode().Address()}
+
+	require.NoError(t, os.Remove(nodeKey))
+	var got finding
+	await(t, func() bool {
+		got = runDoctor(t, args...)["tls-files"]
+		return got.Kind != ""
+	})
+	require.Equal(t, []string{"node"}, got.Nodes)
+	require.Contains(t, got.Text, "node.key")
+
+	require.NoError(t, os.WriteFile(nodeKey, content, 0o600))
+	await(t, func() bool { return runDoctor(t, args...)["tls-files"].Kind == "" })
+}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/memberlist/memberlist"
@@ -13,22 +14,74 @@ import (
 
 // hint suggests a remedy for an error from a node: a flag that is missing, or another port.
 func (c *command) hint(err error) string {
+	var flagHint, transportHint, addressHint string
+	if c.flags.Lookup("transport") != nil {
+		transportHint = c.transport.hint(err)
+	}
 	var otherService *memberlist.UnknownProtocolError
 	switch {
 	case errors.Is(err, memberlist.ErrEncrypted), errors.Is(err, memberlist.ErrNotEncrypted):
-		return c.keyHint()
+		flagHint = c.keyHint()
 	case errors.Is(err, memberlist.ErrLabelMismatch) && c.label == "":
-		return ": set -label. " + tunnelHint
+		flagHint = ": set -label"
+		addressHint = tunnelHint
 	case errors.Is(err, memberlist.ErrTLSMismatch) && c.tls.ca == "":
-		return tlsHint
+		flagHint = tlsHint
 	case errors.Is(err, memberlist.ErrLabelMismatch), errors.Is(err, memberlist.ErrTLSMismatch):
-		return ". " + tunnelHint
-	case errors.Is(err, memberlist.ErrTimeout):
-		return c.withDefaultPort(err)
+		addressHint = tunnelHint
+	case errors.Is(err, memberlist.ErrTimeout), errors.Is(err, errNotCkit), c.transport != transportStandard && isRefused(err):
+		addressHint = c.portHint(err)
 	case errors.As(err, &otherService) && strings.HasPrefix(otherService.Prefix, "HTTP/"):
-		return ". That port belongs to a web server" + c.withDefaultPort(err)
+		flagHint = ". That port belongs to a web server"
+		addressHint = c.portHint(err)
 	}
-	return ""
+	return joinSentences(flagHint, transportHint, addressHint)
+}
+
+// joinSentences appends the sentences that are not empty to a text that lacks its final period.
+func joinSentences(text string, sentences ...string) string {
+	sentences = slices.DeleteFunc(sentences, func(sentence string) bool { return sentence == "" })
+	if len(sentences) == 0 {
+		return text
+	}
+	return text + ". " + strings.Join(sentences, " ")
+}
+
+// hint returns a sentence that names -transport if a node with a transport other than t would cause
+// err, and otherwise "".
+func (t transportName) hint(err error) string {
+	isSilent := errors.Is(err, memberlist.ErrTimeout) && !errors.As(err, new(*memberlist.UnreachableError))
+	isCut := isClosedByPeer(err) || errors.Is(err, memberlist.ErrLabelMismatch) || errors.Is(err, memberlist.ErrTLSMismatch)
+	isOtherProtocol := errors.As(err, new(*memberlist.UnknownProtocolError)) || errors.Is(err, errNotCkit) || isProtocolAlert(err)
+	switch {
+	case !isSilent && !isCut && !isOtherProtocol && !errors.Is(err, errNoCertificate):
+		return ""
+	case t != transportStandard:
+		return fmt.Sprintf("Check that -transport %s, -label and the -tls flags match the node.", t)
+	}
+	return "For Mimir, Loki or Tempo, set -transport dskit; for Alloy, -transport ckit; for Alertmanager with TLS, -transport alertmanager."
+}
+
+// isProtocolAlert reports whether a TLS server rejected the application protocols that it was
+// offered. crypto/tls does not export the type of the alerts that it receives.
+func isProtocolAlert(err error) bool {
+	return isTLSAlert(err) && strings.Contains(err.Error(), "no application protocol")
+}
+
+// portHint returns a sentence that names the usual port of the transport, or "" if addr has that
+// port. It helps users who copy an address from a monitoring system.
+func (t transportName) portHint(addr string) string {
+	port, hint := "7946", "the gossip port (%s by default), not a metrics or HTTP port"
+	switch t {
+	case transportCkit:
+		port, hint = "12345", "the application's HTTP port (%s by default in Alloy)"
+	case transportAlertmanager:
+		port = "9094"
+	}
+	if _, given, _ := net.SplitHostPort(addr); given == "" || given == port {
+		return ""
+	}
+	return "Make sure that the address has " + fmt.Sprintf(hint, port) + "."
 }
 
 // keyHint suggests a remedy if only one of the node and this command has a key.
@@ -42,18 +95,20 @@ func (c *command) keyHint() string {
 	return ": set -key-file, -key or MEMBERLIST_KEY"
 }
 
-// withDefaultPort suggests running the same command without the port that err mentions.
-func (c *command) withDefaultPort(err error) string {
+// portHint suggests another port than the one that err mentions, with the command that tries it if
+// that is the default port.
+func (c *command) portHint(err error) string {
 	addr, _, _ := strings.Cut(err.Error(), ": ")
-	_, port, _ := net.SplitHostPort(addr)
-	if port == "" || port == "7946" {
-		return ""
+	hint := c.transport.portHint(addr)
+	if hint == "" || c.transport != transportStandard {
+		return hint
 	}
+	_, port, _ := net.SplitHostPort(addr)
 	args := make([]string, len(c.args))
 	for i, arg := range c.args {
 		args[i] = strings.TrimSuffix(arg, ":"+port)
 	}
-	return fmt.Sprintf(". %s To try the default port, run: memberlist %s %s%s", portHint, c.flags.Name(), accessFlags(c.flags), quoted(args...))
+	return fmt.Sprintf("%s To try the default port, run: memberlist %s %s%s", hint, c.flags.Name(), accessFlags(c.flags), quoted(args...))
 }
 
 // tlsHint follows the error that a node uses TLS.
@@ -61,6 +116,3 @@ const tlsHint = ": set -tls-ca, -tls-cert and -tls-key"
 
 // tunnelHint names the other reason why a connection is accepted and then closed.
 const tunnelHint = "If the address is a tunnel or a proxy, the node behind it may be down."
-
-// portHint helps users who copy an address from a monitoring system.
-const portHint = "Make sure that the address has the gossip port (7946 by default), not a metrics or HTTP port."

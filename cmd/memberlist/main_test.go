@@ -222,10 +222,16 @@ func TestHintForWebServerPort(t *testing.T) {
 // is its own CA, so ca and cert are the same file.
 func pemFiles(t *testing.T) (ca, cert, key string) {
 	t.Helper()
+	return pemFilesValidFor(t, time.Hour)
+}
+
+// pemFilesValidFor is pemFiles for a certificate that expires after the given time.
+func pemFilesValidFor(t *testing.T, validity time.Duration) (ca, cert, key string) {
+	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
+		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(validity), IsCA: true, BasicConstraintsValid: true,
 		KeyUsage:    x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, DNSNames: []string{"node", "other"},
 	}
@@ -400,7 +406,7 @@ func TestCompletion(t *testing.T) {
 	bash := findBash(t)
 	script, _, status := runCLI(t, "completion", "bash")
 	require.Zero(t, status)
-	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist for": "forget\nforce-leave", "memberlist peek -tls-c": "-tls-ca\n-tls-cert"} {
+	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist for": "forget\nforce-leave", "memberlist peek -tls-c": "-tls-ca\n-tls-cert", "memberlist doctor -transport d": "dskit"} {
 		cmd := cliCommand(t.Context())
 		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + quoted(os.Args[0]) + ` "$@"; }` + "\n" + script + `
 COMP_WORDS=(` + typed + `) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))

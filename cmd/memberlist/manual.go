@@ -38,14 +38,16 @@ var manuals = map[string]string{
 	"doctor": `
 Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
 journals for recent UDP or TCP failures between them, and for peers that they reject because of a key or a certificate.
-It also reports members whose key file no longer loads, or whose user state is much smaller than another member's.
+It also reports members that died in the last 24 hours and have dropped off the lists, members whose key file or TLS
+files no longer load, and members whose user state is much smaller than another member's.
 If an alert names a node, add its address: doctor examines it even if no member lists it.
 All addresses must belong to the same cluster.
 
 The exit status is 1 if the cluster has a problem, and 2 on error.
 
-With -json it prints "addr"; the counts "members" and "examined"; and "findings", each with "kind", "nodes", "text" and
-"advice". If the advice has a second line, that line is a command to run.
+With -json it prints "addr"; the counts "members" and "examined"; "findings", each with "kind", "nodes", "text" and
+"advice"; and "notes", which say what was not checked or is not a fault. If the advice has a second line, that line is a
+command to run.
 
 Examples:
 
@@ -54,8 +56,15 @@ Found 3 members and examined 3 from this host.
 No problem found: these 3 nodes agree on the member list and respond to pings and streams.
 Nodes outside the member list were not checked. To check one, add its address to this command.
 
+$ memberlist doctor -transport ckit 10.0.0.5:12345
+Found 3 members and examined 3 from this host.
+No problem found: these 3 nodes agree on the member list and respond to pings and streams.
+Nodes outside the member list were not checked. To check one, add its address to this command.
+
+With -transport ckit, pings travel on streams, so the delivery of packets was not checked.
+
 $ memberlist doctor -label shop 10.0.0.5
-memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). If the address is a tunnel or a proxy, the node behind it may be down.
+memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). For Mimir, Loki or Tempo, set -transport dskit; for Alloy, -transport ckit; for Alertmanager with TLS, -transport alertmanager. If the address is a tunnel or a proxy, the node behind it may be down.
 `,
 	"why": `
 It reads the members' journals of recent changes, and prints each incident with its cause and what to do. With names, it
@@ -135,7 +144,8 @@ $ memberlist watch 10.0.0.5 | cat
 13:45:05 c: dead at 10.0.0.7:7946, incarnation 1, meta ""
 `,
 	"ping": `
-Ping sends the same packet that nodes use to probe each other, without joining the cluster.
+Ping sends the same packet that nodes use to probe each other, without joining the cluster. With -transport, it sends
+the ping on a stream instead.
 
 The exit status is 1 if no ack arrives, and 2 on error.
 
@@ -153,10 +163,11 @@ no ack from 10.0.0.9:7946
 	"forget": `
 ADDR is any live member, and NAME is a dead member that is gone for good. As with "serf force-leave", all nodes stop trying
 to reconnect to it. It is briefly listed as left, and can rejoin if it is restarted. A running member cannot be removed.
+Serf and Consul keep a list of their own, from which only their force-leave command removes a member.
 
 The exit status is 0 on success and 2 on error.
 
-With -json it prints "forgotten", the name of the member.
+With -json it prints "forgotten", the name of the member, and "advice", which is empty unless a step remains.
 
 Examples:
 

@@ -58,13 +58,14 @@ func parseSerfTags(meta []byte) (map[string]string, bool) {
 	return tags, !r.isInvalid && len(r.unread) == 0
 }
 
-// The MessagePack formats that Serf's tags use. A fixmap or fixstr has its length in the low bits.
+// The MessagePack formats that this program uses. A fixmap or fixstr has its length in the low bits.
 const (
 	msgpackFixMap = 0x80
 	msgpackFixStr = 0xa0
 	msgpackNil    = 0xc0
 	msgpackStr8   = 0xd9
 	msgpackStr16  = 0xda
+	msgpackStr32  = 0xdb
 	msgpackMap16  = 0xde
 )
 

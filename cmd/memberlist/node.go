@@ -64,11 +64,13 @@ func (c *command) create(config *memberlist.Config) (*memberlist.Memberlist, err
 	return list, err
 }
 
+var errNoCertificate = errors.New("-tls-cert and -tls-key are required, because TLS nodes authenticate each other")
+
 // tlsTransport returns a TLS transport. It verifies peer certificates against -tls-name or, if that
 // flag is not set, against each node's name.
 func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*memberlist.TLSTransport, error) {
 	if len(secure.Certificates) == 0 {
-		return nil, errors.New("-tls-cert and -tls-key are required, because TLS nodes authenticate each other")
+		return nil, errNoCertificate
 	}
 	options := &memberlist.TLSTransportConfig{
 		BindAddr: config.BindAddr, BindPort: config.BindPort, TLS: secure, Logger: log.New(config.LogOutput, "", log.LstdFlags),

@@ -33,7 +33,7 @@ func (ev *evidence) udpFaults() []*outage {
 		}
 	}
 	kind := kindUDPBlocked
-	if ev.usesTLS {
+	if ev.packetsUseTCP {
 		kind = kindLoss
 	}
 	// Occasional fallbacks are normal, so require one in about every third probe interval.

@@ -74,6 +74,10 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindRestarted, variantNone}: {
 		"WHO restarted",
 		"If this was not planned, check the application's log for a crash and the kernel log for an out-of-memory kill."},
+	{kindRestarted, variantReplaced}: {
+		"WHO {was|were} replaced: {its address now belongs to another member|their addresses now belong to other members}",
+		"This is normal for an application that generates a name at each start. If the restart was not planned, " +
+			"check the application's log for a crash and the kernel log for an out-of-memory kill."},
 	{kindEnded, variantNone}: {
 		"WHO {is|are} STATE; {its host refuses|their hosts refuse} connections, so the {process has|processes have} probably exited",
 		crashAdvice + " Then restart {it|them}."},
@@ -121,6 +125,9 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindUnknown, variantNoJournal}: {
 		"WHO stopped responding to probes, and {has|have} no journal for that time",
 		"The cause is unknown; check the host's logs. A journal survives a restart only with Config.PeersFile, and hashicorp/memberlist does not keep one."},
+	{kindUnknown, variantUnsaved}: {
+		"WHO stopped responding to probes, and {has|have} restarted since",
+		"The cause is unknown; check the host's logs. The saved journal does not show it, but a process that is killed loses its latest entries."},
 	{kindUnknown, variantJournalUnavailable}: {
 		"WHO stopped responding to probes, and {its journal was|their journals were} not available",
 		"The cause is unknown. Check the host's logs, or run this command again with {its name|their names} when {it responds|they respond}."},
@@ -185,7 +192,7 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 
 // isOpen reports whether the outage may still be going on.
 func (o *outage) isOpen() bool {
-	return o.kind != kindLeft && !o.isRemoved() && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
+	return o.kind != kindLeft && o.variant != variantReplaced && !o.isRemoved() && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
 }
 
 // describe returns the incident for a group of outages.
@@ -344,7 +351,7 @@ func (h *history) rejoinText() string {
 		return "The two sides merged at " + h.clock(h.rejoinedAt)
 	case h.removedAt != never:
 		return "{It was|The first of them was} removed from the cluster at " + h.clock(h.removedAt)
-	case h.numPending > 0 && h.first.kind == kindLeft:
+	case h.numPending > 0 && (h.first.kind == kindLeft || h.first.variant == variantReplaced):
 		return ""
 	case h.numPending > 0:
 		return "{It has|They have} not rejoined"
@@ -414,7 +421,7 @@ func moveText(group []*outage) string {
 	case len(group) > 1 || o.formerAddr == "":
 		return ""
 	case o.newAddr == "":
-		return " instead of " + o.formerAddr
+		return ", after running at " + o.formerAddr
 	}
 	return ", " + o.newAddr + " instead of " + o.formerAddr
 }

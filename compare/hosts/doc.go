@@ -6,5 +6,7 @@
 //	go test -v -timeout 30m .
 //	go test -v -run /dskit.*/ours -runs 1 -logs ../../bin/logs .
 //
+// Package cli tests the command-line tool against the same programs.
+//
 // It is a separate module because of its dependencies.
 package hosts

@@ -32,5 +32,15 @@ func (h *Hosts) Unplug(hosts ...int) error {
 	return ip(h.network.bridge, commands...)
 }
 
+// Split moves hosts to a second bridge, so that they can reach only each other. As with Unplug,
+// other packets and dials are lost without an error. It can be called only once.
+func (h *Hosts) Split(hosts ...int) error {
+	commands := []string{"link add second type bridge", "link set second up"}
+	for _, name := range ports(hosts) {
+		commands = append(commands, "link set "+name+" master second")
+	}
+	return ip(h.network.bridge, commands...)
+}
+
 // Close deletes the namespaces.
 func (h *Hosts) Close() { h.network.close() }

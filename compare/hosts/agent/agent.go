@@ -30,6 +30,19 @@ type Request struct {
 	Stop  bool     // stop the node and exit, without a response
 }
 
+// The environment variables that configure a node.
+const (
+	// LabelVariable holds the label of the cluster.
+	LabelVariable = "NODE_LABEL"
+
+	// PEMVariable, if set, enables TLS. It names a file with a self-signed certificate for TLSName,
+	// and the private key.
+	PEMVariable = "NODE_PEM_FILE"
+)
+
+// TLSName is the name in the certificate that all nodes share.
+const TLSName = "cluster.test"
+
 // StartFunc starts a node of an application.
 type StartFunc func(name string, addr netip.AddrPort, logger log.Logger) (Node, error)
 

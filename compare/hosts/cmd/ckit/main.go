@@ -1,12 +1,14 @@
-// Command ckit runs a ckit node on unencrypted HTTP/2 that rejoins its peers every minute. See
-// package agent.
+// Command ckit runs a ckit node that rejoins its peers every minute. See package agent.
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -32,10 +34,21 @@ func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, err
 	if err != nil {
 		return nil, err
 	}
+	tlsConfig, err := loadTLS(os.Getenv(agent.PEMVariable))
+	if err != nil {
+		return nil, err
+	}
+	usesTLS := tlsConfig != nil
+	if usesTLS {
+		listener = tls.NewListener(listener, tlsConfig.Clone())
+	}
 	var protocols http.Protocols
-	protocols.SetUnencryptedHTTP2(true)
-	client := &http.Client{Transport: &http.Transport{Protocols: &protocols}}
-	n, err := ckit.NewNode(client, ckit.Config{Name: name, AdvertiseAddr: addr.String(), Log: logger})
+	protocols.SetHTTP2(usesTLS)
+	protocols.SetUnencryptedHTTP2(!usesTLS)
+	client := &http.Client{Transport: &http.Transport{Protocols: &protocols, TLSClientConfig: tlsConfig}}
+	n, err := ckit.NewNode(client, ckit.Config{
+		Name: name, AdvertiseAddr: addr.String(), Log: logger, Label: os.Getenv(agent.LabelVariable), EnableTLS: usesTLS,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -43,6 +56,20 @@ func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, err
 	server := &http.Server{Handler: handler, Protocols: &protocols}
 	go server.Serve(listener)
 	return &node{ckit: n, logger: logger}, nil
+}
+
+// loadTLS returns the configuration for both ends of a connection, or nil if pemFile is empty.
+func loadTLS(pemFile string) (*tls.Config, error) {
+	if pemFile == "" {
+		return nil, nil
+	}
+	pair, err := tls.LoadX509KeyPair(pemFile, pemFile)
+	if err != nil {
+		return nil, err
+	}
+	roots := x509.NewCertPool()
+	roots.AddCert(pair.Leaf)
+	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots, ServerName: agent.TLSName, NextProtos: []string{"h2"}}, nil
 }
 
 func (n *node) SetPeers(addrs []string) error {

@@ -9,11 +9,13 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/go-kit/log"
 	"github.com/go-kit/log/level"
+	"github.com/grafana/dskit/crypto/tls"
 	"github.com/grafana/dskit/flagext"
 	"github.com/grafana/dskit/kv/codec"
 	"github.com/grafana/dskit/kv/memberlist"
@@ -38,6 +40,11 @@ func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, err
 	config.NodeName = name // dskit appends a random suffix, so a restarted node has a new name
 	config.TCPTransport.BindAddrs = []string{addr.Addr().String()}
 	config.TCPTransport.BindPort = int(addr.Port())
+	config.ClusterLabel = os.Getenv(agent.LabelVariable)
+	if pem := os.Getenv(agent.PEMVariable); pem != "" {
+		config.TCPTransport.TLSEnabled = true
+		config.TCPTransport.TLS = tls.ClientConfig{CertPath: pem, KeyPath: pem, CAPath: pem, ServerName: agent.TLSName}
+	}
 	config.Codecs = []codec.Codec{heartbeatCodec{}}
 	service := memberlist.NewKVInitService(&config, logger, nil, prometheus.NewRegistry())
 	store, err := service.GetMemberlistKV()

@@ -1,0 +1,50 @@
+package main
+
+// This file tests the chunks of ckit's streams.
+
+import (
+	"bytes"
+	"io"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestChunkReaderDecodesBothForms(t *testing.T) {
+	for input, want := range map[string]struct {
+		data string
+		err  error
+	}{
+		"": {},
+		"\xcc\x00\x02ab\xcc\x00\x00\xcd\x00\x00\x00\x01c": {data: "abc"},
+		"\xcc\x00\x01a\xcc":      {"a", io.ErrUnexpectedEOF},
+		"\xcd\x00\x00":           {"", io.ErrUnexpectedEOF},
+		"\xcd\xff\xff\xff\xffab": {"ab", io.ErrUnexpectedEOF},
+		"<html>":                 {"", errNotCkit},
+	} {
+		data, err := io.ReadAll(&chunkReader{src: strings.NewReader(input)})
+		require.Equal(t, want.data, string(data), "%q", input)
+		require.ErrorIs(t, err, want.err, "%q", input)
+	}
+}
+
+// The result does not depend on how the input arrives, is never longer than the input, and any data
+// survives being sent in chunks.
+func FuzzChunkReader(f *testing.F) {
+	f.Add([]byte("\xcc\x00\x02ab\xcd\x00\x00\x00\x01c"))
+	f.Add([]byte("\xcd\xff\xff\xff\xffab"))
+	f.Add(make([]byte, 1<<16+1))
+	f.Fuzz(func(t *testing.T, input []byte) {
+		data, err := io.ReadAll(&chunkReader{src: bytes.NewReader(input)})
+		require.LessOrEqual(t, len(data), len(input))
+		slowData, slowErr := io.ReadAll(&chunkReader{src: iotest.DataErrReader(iotest.OneByteReader(bytes.NewReader(input)))})
+		require.Equal(t, data, slowData)
+		require.Equal(t, err, slowErr)
+
+		data, err = io.ReadAll(&chunkReader{src: bytes.NewReader(appendChunks(nil, input))})
+		require.NoError(t, err)
+		require.Equal(t, string(input), string(data))
+	})
+}
