@@ -21,6 +21,30 @@ type slowLinkTransport struct {
 	linkTo func(addr string) slowLink // returns nil if the path is fast
 }
 
+// slowHostTransport is a transport whose inbound streams pass through its slow link too.
+type slowHostTransport struct {
+	slowLinkTransport
+	streams chan net.Conn
+}
+
+func newSlowHostTransport(t *testing.T, inner memberlist.Transport) slowHostTransport {
+	link := make(slowLink, 1)
+	s := slowHostTransport{slowLinkTransport{inner, func(string) slowLink { return link }}, make(chan net.Conn, 64)}
+	go func() {
+		for {
+			select {
+			case conn := <-inner.StreamCh():
+				s.streams <- slowLinkConn{conn, link}
+			case <-t.Context().Done():
+				return
+			}
+		}
+	}()
+	return s
+}
+
+func (s slowHostTransport) StreamCh() <-chan net.Conn { return s.streams }
+
 // slowLink is shared by streams, each of which holds it while a segment passes.
 type slowLink chan struct{}
 
@@ -93,6 +117,26 @@ func TestReconcileSpreadsImportOnSlowLinks(t *testing.T) {
 			c.await(5*copyTime, want)
 		})
 	}
+}
+
+// Only the writer has a slow link. The peers ask it for the import in their periodic exchanges
+// faster than it can send copies, which must not keep the first three copies from finishing.
+func TestReconcileFinishesFirstCopiesOfSlowWriter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Second) }) // the last segments pass
+		c := startReconciling(t, 10, func(config *memberlist.Config) {
+			config.EnableCompression = false
+			if config.Name == "n1" {
+				config.Transport = newSlowHostTransport(t, config.Transport)
+			}
+		})
+		const numValues = 120
+		want := make(map[string]string)
+		c.nodes[0].importValues(t, want, 0, numValues)
+		copyTime := numValues * 10_000 * time.Second / slowLinkRate
+		time.Sleep(11 * copyTime / 2)
+		require.True(t, c.hasContent(want))
+	})
 }
 
 // Two of four members are behind slow links. The writer is still sending its first import to them
