@@ -156,10 +156,20 @@ func TestHandoverOfSingleCopyReplacesStuckRecipient(t *testing.T) {
 	}
 }
 
-// slowConn carries 128 kbit/s.
-type slowConn struct{ net.Conn }
+// slowConn carries 128 kbit/s if it leads to slowAddr, which is the first address to get a large write.
+type slowConn struct {
+	net.Conn
+	slowAddr *atomic.Pointer[string]
+}
 
 func (c slowConn) Write(b []byte) (n int, err error) {
+	addr := c.RemoteAddr().String()
+	if len(b) > 2000 {
+		c.slowAddr.CompareAndSwap(nil, &addr)
+	}
+	if slow := c.slowAddr.Load(); slow == nil || *slow != addr {
+		return c.Conn.Write(b)
+	}
 	for chunk := range slices.Chunk(b, 1600) {
 		time.Sleep(time.Duration(len(chunk)) * time.Second / 16_000)
 		written, err := c.Conn.Write(chunk)
@@ -174,23 +184,13 @@ func (c slowConn) Write(b []byte) (n int, err error) {
 func TestHandoverOfSingleCopyReplacesRecipientBehindSlowLink(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var received messageSet
-		var isLeaving atomic.Bool
-		var slowAddr atomic.Pointer[string] // the first member that is dialed
+		var slowAddr atomic.Pointer[string]
 		c.grow(3, received.record)
 		delegate, queue := queueWithCopies(1)
-		m := c.grow(1, delegate, noCompression, noPushPull, wrapDialedConns(func(conn net.Conn) net.Conn {
-			addr := conn.RemoteAddr().String()
-			if !isLeaving.Load() {
-				return conn
-			}
-			slowAddr.CompareAndSwap(nil, &addr)
-			if *slowAddr.Load() == addr {
-				return slowConn{conn}
-			}
-			return conn
+		m := c.grow(1, delegate, noCompression, wrapDialedConns(func(conn net.Conn) net.Conn {
+			return slowConn{conn, &slowAddr}
 		}))[3]
 		time.Sleep(10 * time.Millisecond)
-		isLeaving.Store(true)
 		msgs := queueNumbered(queue, 200, 1000)
 		require.NoError(t, m.Close())
 		require.Zero(t, received.numMissing(msgs))
