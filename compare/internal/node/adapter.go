@@ -155,7 +155,12 @@ func (r *Adapter[N, B]) Queue(msg []byte) {
 
 // QueueNamed implements [Node].
 func (r *Adapter[N, B]) QueueNamed(name string, msg []byte, finished func()) {
-	r.Queues.QueueBroadcast(any(namedBroadcast[B]{name, msg, finished}).(B))
+	b := namedBroadcast[B]{name, msg, finished}
+	if r.Options.UsesInvalidates {
+		r.Queues.QueueBroadcast(any(invalidatingBroadcast[B]{b}).(B))
+		return
+	}
+	r.Queues.QueueBroadcast(any(b).(B))
 }
 
 // Members implements [Node].
@@ -247,6 +252,16 @@ func (b namedBroadcast[B]) Finished() {
 	if b.finished != nil {
 		b.finished()
 	}
+}
+
+// invalidatingBroadcast is like namedBroadcast, but does not reveal its name to the queue.
+type invalidatingBroadcast[B any] struct{ named namedBroadcast[B] }
+
+func (b invalidatingBroadcast[B]) Message() []byte { return b.named.msg }
+func (b invalidatingBroadcast[B]) Finished()       { b.named.Finished() }
+func (b invalidatingBroadcast[B]) Invalidates(other B) bool {
+	old, isSameKind := any(other).(invalidatingBroadcast[B])
+	return isSameKind && old.named.name == b.named.name
 }
 
 // broadcast is a queued user message that does not invalidate any other.

@@ -24,6 +24,7 @@ type ExtendedLibrary interface {
 // Extensions are the methods of a node that v0.7.0 lacks.
 type Extensions interface {
 	WaitSettled(ctx context.Context, minMembers int) error
+	Close() error
 	Forget(ctx context.Context, name string) error
 	// Sync runs a push/pull with the named member.
 	Sync(ctx context.Context, name string) error

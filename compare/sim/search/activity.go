@@ -35,9 +35,6 @@ func (a *activity) setOpen(isOpen bool) {
 	a.isOpen = isOpen
 }
 
-// countCallback counts a call of the application by the library.
-func (a *app) countCallback(name Metric) { a.sim.activity.add("calls of "+name, 1) }
-
 // countMessages is a tap that counts the messages in a datagram.
 func (s *simulation) countMessages(_, _ netip.AddrPort, packet []byte) {
 	if len(packet) > s.setup.config.UDPBufferSize {

@@ -25,21 +25,21 @@ const heavy = "App Host Preset Compress Bandwidth Bufferbloat WriteInterval Writ
 var shortPaths = dimension{"RoundTrip", 0.3, "20ms 80ms"}
 
 var aims = []aim{
-	{weight: 10, steps: drawAnySteps},
+	{weight: 9, steps: drawAnySteps},
 	{weight: 8, steps: drawAnySteps, dimensions: unusualDimensions},
 	{
 		weight: 20, steps: drawCrashAndOutages, excluded: unsound + "Preset Bandwidth",
 		dimensions: []dimension{
-			{"App", 0.7, "queue"},
+			{"App", 0.8, "queue"},
 			{"Nodes", 1, "2 3 3 4 4 5 6 8"},
 			{"Host", 0.7, "udp serf custom"},
 			{"MessageInterval", 1, "100ms 200ms"},
-			{"WriteInterval", 0.6, "100ms"},
+			{"WriteInterval", 0.8, "100ms"},
 			shortPaths,
 		},
 	},
 	{
-		weight: 14, steps: drawLongFault, excluded: "RoundTrip Config.TCPTimeout Preset",
+		weight: 11, steps: drawLongFault, excluded: "RoundTrip Config.TCPTimeout Preset",
 		dimensions: []dimension{
 			{"App", 0.8, "map reconcile reconcile"},
 			{"Host", 0.6, "udp custom dskit"},
@@ -50,7 +50,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 16, steps: drawFaultDuringLeave, excluded: "Mixed",
+		weight: 14, steps: drawFaultDuringLeave, excluded: "Mixed",
 		dimensions: []dimension{
 			{"App", 0.9, "queue queue map reconcile"},
 			{"Nodes", 1, "2 2 3 3 3 4 5"},
@@ -59,7 +59,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 15, steps: drawTransfersToSlowPeers, excluded: unsound + heavy + "LeaveTimeout",
+		weight: 16, steps: drawTransfersToSlowPeers, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "4 4 4 5 6"},
@@ -82,7 +82,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 14, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
+		weight: 16, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
 		dimensions: []dimension{
 			{"Nodes", 1, "3 4 5 6 8 12"},
 			{"LastWrites", 0.8, "1 3"},

@@ -26,12 +26,13 @@ type app struct {
 	sharer     sharer          // nil without a Delegate
 	replica    replica
 
-	startedAt time.Duration
-	joinedAt  time.Duration
-	stoppedAt time.Duration
-	joinsLate bool  // the process can meet other nodes before it calls Join on the cluster
-	exit      Exit  // set as soon as the process begins to stop
-	lastLeave *call // nil unless exit is exitLeave
+	startedAt  time.Duration
+	joinedAt   time.Duration
+	stoppedAt  time.Duration
+	shutDownAt time.Duration // when Shutdown returned
+	joinsLate  bool          // the process can meet other nodes before it calls Join on the cluster
+	exit       Exit          // set as soon as the process begins to stop
+	lastLeave  *call         // nil unless exit is exitLeave
 
 	numUpdates     int
 	events         []event
@@ -62,7 +63,8 @@ type misbehavior struct {
 func newApp(s *simulation, p *process) *app {
 	a := &app{
 		sim: s, process: p, version: s.versionOf(p.Number), replica: newReplica(),
-		startedAt: s.Net.Now(), joinedAt: never, stoppedAt: never, members: make(map[string]node.Member),
+		startedAt: s.Net.Now(), joinedAt: never, stoppedAt: never, shutDownAt: never,
+		members: make(map[string]node.Member),
 	}
 	s.locked(func() {
 		s.slots[p.Number].numStarts++
@@ -78,9 +80,9 @@ func (a *app) callbacks() node.Callbacks {
 		Started:    func(n node.Node) { a.sim.locked(func() { a.node = n }) },
 		Changed:    a.notifyEvent,
 		Seen:       a.lookUp,
-		Conflicted: func(_, _ node.Member) { a.countCallback("NotifyConflict") },
+		Conflicted: func(_, _ node.Member) { a.beginCallback("NotifyConflict") },
 		BeforeGetBroadcasts: func() {
-			a.countCallback("GetBroadcasts")
+			a.beginCallback("GetBroadcasts")
 			a.work(su.GetBroadcastsDelay)
 		},
 	}
@@ -108,7 +110,7 @@ func (s *simulation) ackPayloadOf(name string) []byte {
 
 func (a *app) notifyPingComplete(from string, rtt time.Duration, payload []byte) {
 	s := a.sim
-	a.countCallback("NotifyPingComplete")
+	a.beginCallback("NotifyPingComplete")
 	s.activity.add("sum of reported round trips, s", rtt.Seconds())
 	// An ack lacks the payload if AckPayload is slow, and the ack of a twin always does.
 	if len(payload) > 0 && !bytes.Equal(payload, s.ackPayloadOf(from)) {
@@ -184,6 +186,7 @@ func (a *app) lookUp(name string) node.Member {
 }
 
 func (a *app) notifyEvent(kind string, m node.Member) {
+	a.beginCallback("an event")
 	a.sim.locked(func() {
 		if a.isInEvent {
 			a.recordBreach("gets two events concurrently")
@@ -244,7 +247,7 @@ func (a *app) removedAt(p *process, after time.Duration) time.Duration {
 var errRejected = errors.New("rejected by the application")
 
 func (a *app) notifyAlive(m node.Member) error {
-	a.countCallback("NotifyAlive")
+	a.beginCallback("NotifyAlive")
 	a.workInLockedCallback(0)
 	share := a.misbehavior().rejectedShare
 	if share > 0 && m.Name != nameOf(a.process.Number) && simnet.Random(0, m.Name).Float64() < share {
@@ -254,7 +257,7 @@ func (a *app) notifyAlive(m node.Member) error {
 }
 
 func (a *app) notifyMerge([]node.Member) error {
-	a.countCallback("NotifyMerge")
+	a.beginCallback("NotifyMerge")
 	a.work(a.sim.setup.NotifyMergeDelay)
 	if a.misbehavior().rejectsMerges {
 		return errRejected

@@ -96,13 +96,13 @@ func (d *delegate) receiveWrite(msg []byte) (w *write, isNew bool) {
 }
 
 func (d *delegate) LocalState(isJoin bool) []byte {
-	d.countCallback(Metric(fmt.Sprintf("LocalState(%t)", isJoin)))
+	d.beginCallback(Metric(fmt.Sprintf("LocalState(%t)", isJoin)))
 	d.work(d.sim.setup.LocalStateDelay)
 	return d.save()
 }
 
 func (d *delegate) MergeRemoteState(state []byte, isJoin bool) {
-	d.countCallback(Metric(fmt.Sprintf("MergeRemoteState(%t)", isJoin)))
+	d.beginCallback(Metric(fmt.Sprintf("MergeRemoteState(%t)", isJoin)))
 	d.work(d.sim.setup.MergeDelay)
 	d.load(state)
 }
@@ -166,7 +166,7 @@ func newOwnQueue(a *app) *ownQueue {
 // GetBroadcasts implements Delegate.
 func (q *ownQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	s := q.sim
-	q.countCallback("GetBroadcasts")
+	q.beginCallback("GetBroadcasts")
 	q.work(s.setup.GetBroadcastsDelay)
 	s.mu.Lock()
 	isQuiet := s.isQuiet

@@ -105,7 +105,7 @@ func (m *mapSharer) save() []byte      { return m.data.State() }
 func (m *mapSharer) load(state []byte) { m.data.Merge(state) }
 
 func (m *mapSharer) reconcile(msg []byte) (reply []byte, unsent bool, err error) {
-	m.countCallback("Reconcile")
+	m.beginCallback("Reconcile")
 	return m.data.Reconcile(msg)
 }
 
@@ -122,13 +122,13 @@ func (m *mapSharer) receive(msg []byte) (key string, isNew bool) {
 }
 
 func (m *mapSharer) state() []byte {
-	m.countCallback("State")
+	m.beginCallback("State")
 	m.work(m.sim.setup.LocalStateDelay)
 	return m.data.State()
 }
 
 func (m *mapSharer) merge(state []byte) {
-	m.countCallback("Merge")
+	m.beginCallback("Merge")
 	m.work(m.sim.setup.MergeDelay)
 	m.data.Merge(state)
 }

@@ -30,7 +30,7 @@ func (su *Setup) hasOrdinaryConfig() bool {
 	least := memberlist.DefaultLocalConfig()
 	isOn := c.GossipInterval > 0 && c.GossipInterval <= c.ProbeInterval && c.PushPullInterval > 0 &&
 		c.ProbeTimeout < c.ProbeInterval
-	return isOn && su.ThirdPreset == "" &&
+	return isOn && su.ThirdPreset == "" && !su.Zones &&
 		c.TCPTimeout >= least.TCPTimeout &&
 		c.ProbeTimeout >= least.ProbeTimeout &&
 		c.IndirectChecks >= least.IndirectChecks &&

@@ -11,9 +11,19 @@ import (
 // recordBreach records that a callback has seen something that must not happen. The caller holds
 // simulation.mu.
 func (a *app) recordBreach(format string, args ...any) {
-	if a.breach == "" && a.stoppedAt == never {
+	if a.breach == "" {
 		a.breach = fmt.Sprintf("at %s, %s ", a.sim.Net.Now(), nameOf(a.process.Number)) + fmt.Sprintf(format, args...)
 	}
+}
+
+// beginCallback records a call of the application by the library.
+func (a *app) beginCallback(name Metric) {
+	a.sim.activity.add("calls of "+name, 1)
+	a.sim.locked(func() {
+		if a.shutDownAt < a.sim.Net.Now() {
+			a.recordBreach("gets a call of %s after Shutdown", name)
+		}
+	})
 }
 
 // checkCallbacks checks the callbacks of all subjects.

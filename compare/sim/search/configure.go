@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/memberlist/memberlist/compare/internal/node"
@@ -18,7 +19,13 @@ func (s *simulation) baseOptions(number int) node.Options {
 	su := s.setup
 	o := node.Options{
 		Name: nameOf(number), Preset: su.Preset, Settings: su.configSettings,
-		Streams: su.Host == hostStreams, EnableCompression: su.Compress,
+		Streams: su.Host == hostStreams, EnableCompression: su.Compress, UsesInvalidates: su.Unnamed,
+	}
+	if su.Zones {
+		o.Zone = zoneOf
+	}
+	if su.Allowlist {
+		o.CIDRsAllowed = clusterNetworks
 	}
 	if number%3 == 2 && su.ThirdPreset != "" {
 		o.Preset = su.ThirdPreset
@@ -27,6 +34,15 @@ func (s *simulation) baseOptions(number int) node.Options {
 		o.Log = nodeLog{s, o.Name}
 	}
 	return o
+}
+
+// zoneOf returns the zone of a node, which depends on the last digit of its name.
+func zoneOf(name string) string { return strconv.Itoa(int(name[len(name)-1] % 2)) }
+
+// clusterNetworks contain all addresses of the cluster's nodes, including those of secondAddr.
+var clusterNetworks = []net.IPNet{
+	{IP: net.IPv4(10, 0, 0, 0).To4(), Mask: net.CIDRMask(8, 32)},
+	{IP: net.IPv4(172, 0, 0, 0).To4(), Mask: net.CIDRMask(8, 32)},
 }
 
 // configure prepares a process that is about to start.

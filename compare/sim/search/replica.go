@@ -139,6 +139,9 @@ func (a *app) recordDirect(w *write, isNew bool) {
 	}
 	arrivals.to = now
 	a.replica.direct[w.id] = arrivals
+	if a.sim.setup.Zones && zoneOf(w.origin.Name) != zoneOf(nameOf(a.process.Number)) {
+		a.sim.activity.add("broadcasts from another zone", 1)
+	}
 	if _, isListed := a.members[w.origin.Name]; isNew && !isListed {
 		a.replica.unannounced[w.id] = true
 	}
@@ -282,7 +285,7 @@ func (s *simulation) writeWithID(id int) *write {
 // receiveMessage records a direct message, and reports whether msg is one.
 func (a *app) receiveMessage(msg []byte) bool {
 	s := a.sim
-	a.countCallback("NotifyMsg")
+	a.beginCallback("NotifyMsg")
 	if bytes.HasPrefix(msg, []byte(strangerPrefix)) {
 		s.locked(func() { a.recordBreach("gets a message from the %s", msg) })
 	}

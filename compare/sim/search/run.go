@@ -191,7 +191,10 @@ func (s *simulation) rejoinAfterFaults() {
 			joinedAt = max(changedAt, p.App.joinedAt)
 		})
 		isDisrupted := s.history.hasFault(span{changedAt, joinedAt}, func(f *fault) bool {
-			return f.number != p.Number || f.class != absence
+			if f.number == p.Number {
+				return f.class != absence
+			}
+			return f.class != saturation
 		})
 		if p != oldest && changedAt > s.formedAt && isDisrupted {
 			s.Go(func() { s.retry(p, func() bool { return s.joinThrough(p, oldest) == nil }) })
@@ -306,8 +309,7 @@ func (s *simulation) stopCluster() {
 		delay := between(rng, 0, s.setup.StopSpread)
 		stopping.Go(func() {
 			time.Sleep(delay)
-			s.leave(p, callClusterStop, s.setup.LeaveTimeout)
-			s.shutDown(p)
+			s.leaveAndExit(p, callClusterStop)
 		})
 	}
 	stopping.Wait()

@@ -27,6 +27,8 @@ type Setup struct {
 	Mixed       Version // if not empty, the version of the odd-numbered nodes
 	KeySize     int     // 0 means no encryption
 	Compress    bool
+	Allowlist   bool // Config.CIDRsAllowed admits only the addresses of the cluster
+	Zones       bool // the even and the odd nodes form two zones of a ZoneSelection
 
 	RoundTrip   time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN
 	Bandwidth   int           // of each host's link, in bits per second
@@ -47,6 +49,7 @@ type Setup struct {
 	App      App
 	NoRelay  bool // the application does not rebroadcast
 	NoState  bool // the application does not have user state
+	Unnamed  bool // its broadcasts replace each other with Invalidates, because they have no names
 	MetaSize int
 	AckSize  int
 	Vetting  bool // every fourth node has an AliveDelegate, and every node a MergeDelegate
@@ -69,6 +72,7 @@ type Setup struct {
 	LastWrites   int  // the number of writes just before Leave
 	Intent       bool // Leave waits until the last of these is finished, as in Serf
 	LeaveTimeout time.Duration
+	Closes       bool          // a process that stops calls Close instead of Leave
 	LostHosts    int           // the number of hosts that vanish just before the whole cluster stops
 	StopSpread   time.Duration // the nodes begin to stop within this time
 

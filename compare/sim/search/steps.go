@@ -58,7 +58,7 @@ func stepKinds() []stepKind {
 	hasDelegate := (*Setup).hasDelegate
 	isVetting := func(su *Setup) bool { return su.Vetting }
 	hasKey := func(su *Setup) bool { return su.KeySize > 0 }
-	isGuarded := func(su *Setup) bool { return su.KeySize > 0 || su.config.Label != "" }
+	isGuarded := func(su *Setup) bool { return su.KeySize > 0 || su.config.Label != "" || su.Allowlist }
 	hasSlowLinks := func(su *Setup) bool { return su.hasState() && su.Bandwidth > 0 }
 	canForge := func(su *Setup) bool { return !su.isGrafanaHost() }
 	return []stepKind{

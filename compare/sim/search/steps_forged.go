@@ -21,6 +21,8 @@ type attacker struct {
 	sim    *simulation
 	rng    *rand.Rand
 	sender simnet.Sender
+
+	farShare float64 // the fraction of incarnations that lie outside the window of the receiver
 }
 
 // attack repeatedly calls act with a random running node, and sends that node the message that act
@@ -29,7 +31,7 @@ func (s *simulation) attack(st Step, act func(a *attacker, victim *process) []by
 	defer s.history.beginFault(disturbance, everyNode)()
 	end := s.Net.Listen(s.Net.NewAddr())
 	defer end.Close()
-	a := &attacker{sim: s, rng: s.randomFor(st), sender: end}
+	a := &attacker{sim: s, rng: s.randomFor(st), sender: end, farShare: st.Share}
 	if !s.setup.usesDatagrams() {
 		a.sender = simnet.StreamsOnly{Host: end}
 	}
@@ -87,6 +89,9 @@ func (a *attacker) subject() (name string, addr netip.AddrPort, incarnation uint
 
 // incarnation returns a value near the current incarnation, and rarely one far above it.
 func (a *attacker) incarnation(now uint32) uint32 {
+	if a.rng.Float64() < a.farShare {
+		return now + 1<<31
+	}
 	switch a.rng.IntN(8) {
 	case 0:
 		return now + a.rng.Uint32N(1000)

@@ -5,6 +5,7 @@ package search
 import (
 	"bytes"
 	"context"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -135,38 +136,44 @@ func (s *simulation) startTwin(st Step) {
 	defer s.history.beginFault(disturbance, number)()
 	o := s.baseOptions(number)
 	o.Keys = s.Keys()
-	s.runOutsider(st, o)
+	s.runOutsider(st, o, s.newAddr())
 }
 
 // strangerPrefix begins the names of the nodes that do not belong to the cluster.
 const strangerPrefix = "stranger"
 
-// startStrangers runs nodes that lack the cluster's key or label, or have another one. They try to join.
+// startStrangers runs nodes whose key, label or address does not admit them to the cluster.
 func (s *simulation) startStrangers(st Step) {
 	var running sync.WaitGroup
-	run := func(name string, keys [][]byte, label string) {
+	run := func(name string, keys [][]byte, label string, addr netip.AddrPort) {
 		o := s.baseOptions(s.firstNumber(st))
 		o.Name = strangerPrefix + " " + name
 		o.Keys = keys
 		o.Settings = append(slices.Clone(o.Settings), "Label="+label)
-		running.Go(func() { s.runOutsider(st, o) })
+		o.CIDRsAllowed = nil
+		running.Go(func() { s.runOutsider(st, o, addr) })
 	}
 	label := s.setup.config.Label
 	if label != "" {
-		run("without a label", s.Keys(), "")
-		run("with another label", s.Keys(), label+"2")
+		run("without a label", s.Keys(), "", s.newAddr())
+		run("with another label", s.Keys(), label+"2", s.newAddr())
 	}
 	if s.setup.KeySize > 0 {
-		run("without a key", nil, label)
-		run("with another key", [][]byte{bytes.Repeat([]byte{2}, s.setup.KeySize)}, label)
+		run("without a key", nil, label, s.newAddr())
+		run("with another key", [][]byte{bytes.Repeat([]byte{2}, s.setup.KeySize)}, label, s.newAddr())
+	}
+	if s.setup.Allowlist {
+		ip := s.Net.NewAddr().Addr().As4()
+		ip[0] = 192
+		run("from another network", s.Keys(), label, netip.AddrPortFrom(netip.AddrFrom4(ip), 7946))
 	}
 	running.Wait()
 }
 
 // runOutsider runs a process that the simulation does not track for Step.For. It tries to join the
 // node after the affected one, and sends that node its name.
-func (s *simulation) runOutsider(st Step, o node.Options) {
-	o.Endpoint = s.Net.Listen(s.newAddr())
+func (s *simulation) runOutsider(st Step, o node.Options, addr netip.AddrPort) {
+	o.Endpoint = s.Net.Listen(addr)
 	if profile := s.setup.profile(); profile != nil {
 		o.Carrier = profile.NewCarrier(o.Endpoint)
 		o.Defaults = profile.Settings()
@@ -180,7 +187,9 @@ func (s *simulation) runOutsider(st Step, o node.Options) {
 	}
 	s.Go(func() {
 		outsider.Join(s.seedAddr(seed))
-		outsider.SendBestEffort(seed.Name, []byte(o.Name))
+		if clusterNetworks[0].Contains(addr.Addr().AsSlice()) { // CIDRsAllowed does not filter user messages
+			outsider.SendBestEffort(seed.Name, []byte(o.Name))
+		}
 	})
 	time.Sleep(st.For)
 	o.Endpoint.Close()

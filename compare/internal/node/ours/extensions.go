@@ -41,6 +41,8 @@ func (e extensions) WaitSettled(ctx context.Context, minMembers int) error {
 	return e.list.WaitSettled(ctx, memberlist.SettleOptions{MinMembers: minMembers})
 }
 
+func (e extensions) Close() error { return e.list.Close() }
+
 func (e extensions) Forget(ctx context.Context, name string) error { return e.list.Forget(ctx, name) }
 
 func (e extensions) Sync(ctx context.Context, name string) error {

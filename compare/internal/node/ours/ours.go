@@ -28,6 +28,10 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	if o.UnderSerf {
 		config.ReconnectInterval = 0
 	}
+	if o.Zone != nil {
+		zone := func(n *memberlist.Node) string { return o.Zone(n.Name) }
+		config.NodeSelection = &memberlist.ZoneSelection{Zone: zone, LocalZone: o.Zone(o.Name)}
+	}
 	n := &node.Adapter[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry, HasLeft: hasLeft}
 	n.Queues = &memberlist.TransmitLimitedQueue{NumNodes: n.NumMembers, RetransmitMult: config.RetransmitMult}
 	switch {
