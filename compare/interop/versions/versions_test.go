@@ -53,7 +53,7 @@ func TestReleasedVersionPassesInteropTests(t *testing.T) {
 		t.Run(commit[:7], func(t *testing.T) {
 			modfile := child.Modfile(t, "-replace="+child.Ours+"="+root, "-replace="+child.Theirs+"="+releasedSource(t, commit))
 			child.Go(t, "..", "test", "-short", "-modfile="+modfile, "-tags=released",
-				"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave", ".")
+				"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave|Restart", ".")
 			if commit == lastRelease { // it accepts handovers
 				child.Go(t, "..", "test", "-modfile="+modfile, "-run=ReachesLegacyNode", "./handover")
 			}
