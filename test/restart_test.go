@@ -99,6 +99,31 @@ func TestRestartOfNodesThatMeetEachOtherFirst(t *testing.T) {
 	}
 }
 
+// A seed that was left alone has had no peer to gossip the leaves to, so it sends them to the first
+// node that returns. By then, that node has the refutations of the other new processes.
+func TestRestartOutrunsLeavesThatSeedStillGossips(t *testing.T) {
+	t.Parallel()
+	for run := range 24 {
+		t.Run(fmt.Sprint(run), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, base *cluster) {
+				c := newScenarioCluster(base, 3, scenario{})
+				c.network.SetLatency(time.Millisecond, 0)
+				c.stop("n2", true)
+				c.stop("n3", true)
+				time.Sleep(10*time.Second + time.Duration(run)*23*time.Millisecond)
+				first := c.startNode("n2")
+				second := c.startNode("n3")
+				joinNode(t, second, first)
+				time.Sleep(time.Second)
+				joinNode(t, first, c.nodes[0])
+				time.Sleep(5 * time.Second)
+				require.True(t, c.converged())
+				require.Empty(t, c.changesAt(second, memberlist.StateDead, memberlist.StateLeft))
+			})
+		})
+	}
+}
+
 // A node that has missed both the move of a member and its leave still removes the member, and
 // learns that it has left.
 func TestRestartAndLeaveDuringIsolationAreLearned(t *testing.T) {
