@@ -19,24 +19,25 @@ type heldBroadcasts struct {
 	numCopies int      // how many members gossip sends each message to
 	numSent   int      // how many members have been sent the first burst of msgs
 	burstLen  int      // the number of messages in that burst, if numSent is positive
-	needAck   bool     // Leave has failed, so the next call has to hand the messages over
+	isWaived  bool     // Leave has succeeded without an ack for msgs, because no member could take them
 
 	isReserved bool // Leave is sending older messages, so gossip must wait
 }
 
-// take empties the queue, and returns the messages that still need an ack. If there are any, it
-// also has the effect of reserve.
-func (hb *heldBroadcasts) take() (msgs []string, numCopies int) {
+// take empties the queue and returns its messages, unless they are waived and includeWaived is
+// false. If it returns any, it also has the effect of reserve.
+func (hb *heldBroadcasts) take(includeWaived bool) (msgs []string, numCopies int) {
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
-	if hb.needAck && len(hb.msgs) > 0 {
-		msgs = hb.msgs
-		numCopies = hb.numCopies
-		hb.isReserved = true
+	if len(hb.msgs) == 0 || (hb.isWaived && !includeWaived) {
+		return nil, 0
 	}
+	msgs = hb.msgs
 	hb.msgs = nil
 	hb.numSent = 0
-	return msgs, numCopies
+	hb.isWaived = false
+	hb.isReserved = true
+	return msgs, hb.numCopies
 }
 
 // reserve stops the gossip of user broadcasts until release is called.
@@ -47,14 +48,17 @@ func (hb *heldBroadcasts) reserve() {
 }
 
 // release ends a reservation, and puts msgs at the front of the queue.
-func (hb *heldBroadcasts) release(msgs []string, numCopies int, needAck bool) {
+func (hb *heldBroadcasts) release(msgs []string, numCopies int, isWaived bool) {
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
+	hb.isReserved = false
+	if len(msgs) == 0 {
+		return
+	}
 	hb.msgs = slices.Concat(msgs, hb.msgs)
 	hb.numCopies = numCopies
 	hb.numSent = 0
-	hb.needAck = needAck
-	hb.isReserved = false
+	hb.isWaived = isWaived
 }
 
 // add puts msgs, which are a result of GetBroadcasts, at the end of the queue.
@@ -92,6 +96,7 @@ func (hb *heldBroadcasts) nextBurst(space int) []string {
 	}
 	if len(hb.msgs) == 0 {
 		hb.msgs = nil
+		hb.isWaived = false
 	}
 	return burst
 }

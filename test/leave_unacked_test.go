@@ -4,6 +4,7 @@ package test
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -150,14 +151,13 @@ func TestLeaveWarnsOnceOfUnackedData(t *testing.T) {
 		prepare     func(c *cluster, peer *memberlist.Memberlist)
 		numWarnings int
 	}{
-		"never had a peer":  {},
-		"peer stays":        {withState, func(*cluster, *memberlist.Memberlist) {}, 0},
-		"peer takes none":   {func(*memberlist.Config) {}, func(*cluster, *memberlist.Memberlist) {}, 1},
-		"peer has exited":   {withState, func(_ *cluster, peer *memberlist.Memberlist) { _ = peer.Shutdown() }, 1},
-		"peer has left":     {withState, func(_ *cluster, peer *memberlist.Memberlist) { _ = peer.Close() }, 1},
-		"peer leaves too":   {withState, func(_ *cluster, peer *memberlist.Memberlist) { go peer.Close() }, 1},
-		"peer is dead":      {withState, powerOffFor(15 * time.Second), 1},
-		"peer is forgotten": {withState, powerOffFor(5 * time.Minute), 1},
+		"never had a peer": {},
+		"peer stays":       {withState, func(*cluster, *memberlist.Memberlist) {}, 0},
+		"peer takes none":  {func(*memberlist.Config) {}, func(*cluster, *memberlist.Memberlist) {}, 1},
+		"peer has exited":  {withState, func(_ *cluster, peer *memberlist.Memberlist) { _ = peer.Shutdown() }, 1},
+		"peer has left":    {withState, func(_ *cluster, peer *memberlist.Memberlist) { _ = peer.Close() }, 1},
+		"peer leaves too":  {withState, func(_ *cluster, peer *memberlist.Memberlist) { go peer.Close() }, 1},
+		"peer is dead":     {withState, powerOffFor(15 * time.Second), 1},
 	} {
 		for _, data := range []string{"state", "broadcast", "both", "none"} {
 			t.Run(name+"/"+data, func(t *testing.T) {
@@ -174,6 +174,7 @@ func TestLeaveWarnsOnceOfUnackedData(t *testing.T) {
 					if data == "broadcast" || data == "both" {
 						require.NoError(t, b.Broadcast("", []byte("goodbye")))
 					}
+					require.NoError(t, m.Leave(5*time.Second))
 					require.NoError(t, m.Close())
 					if data == "none" {
 						require.Empty(t, lines.containing(unackedWarning))
@@ -184,6 +185,63 @@ func TestLeaveWarnsOnceOfUnackedData(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestLeaveDoesNotCallDelegateIfPeersAreLongGone(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var lines logBuffer
+		var numCalls atomic.Int32
+		b := &memberlist.Broadcaster{Merge: func([]byte) {}, State: func() []byte {
+			numCalls.Add(1)
+			return []byte("state")
+		}}
+		m := c.grow(1, lines.logTo, noReconnect, func(cfg *memberlist.Config) { cfg.Delegate = b })[0]
+		powerOffFor(5*time.Minute)(c, c.grow(1, withState)[1])
+		numCalls.Store(0)
+		require.NoError(t, m.Leave(time.Second))
+		require.NoError(t, m.Close())
+		require.Zero(t, numCalls.Load())
+		require.Len(t, lines.containing(unackedWarning), 1)
+	})
+}
+
+func TestLeaveWithoutRecipientKeepsBroadcastsForNextJoin(t *testing.T) {
+	for _, aloneFor := range []time.Duration{time.Second, 5 * time.Minute} {
+		for numLeaves := 1; numLeaves <= 2; numLeaves++ {
+			t.Run(fmt.Sprint(aloneFor, "/", numLeaves), func(t *testing.T) {
+				runCluster(t, func(t *testing.T, c *cluster) {
+					var received messageSet
+					delegate, queue := queueWithCopies(1)
+					m := c.grow(1, delegate)[0]
+					require.NoError(t, c.grow(1, withState)[1].Close())
+					time.Sleep(aloneFor + 10*time.Millisecond)
+					msgs := queueNumbered(queue, 300, 100)
+					for range numLeaves {
+						require.NoError(t, m.Leave(time.Second))
+					}
+					_, err := m.Join([]string{c.addNode("new", received.record).LocalNode().Address()})
+					require.NoError(t, err)
+					require.NoError(t, m.Close())
+					require.Zero(t, received.numMissing(msgs))
+				})
+			})
+		}
+	}
+}
+
+// One recipient acks and then leaves, while the NotifyMsg of the other is still busy.
+func TestLeaveDoesNotWarnIfFirstRecipientLeaves(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var lines logBuffer
+		c.grow(1, countMessages(new(atomic.Int32), 20*time.Millisecond))
+		c.grow(1, new(messageSet).record)
+		delegate, queue := queueWithCopies(4)
+		nodes := c.grow(1, delegate, lines.logTo)
+		queueNumbered(queue, 50, 10)
+		time.AfterFunc(200*time.Millisecond, func() { _ = nodes[1].Close() })
+		require.NoError(t, nodes[2].Close())
+		require.Empty(t, lines.containing(unackedWarning))
+	})
 }
 
 // powerOffFor returns a function that makes a peer's host vanish, and then waits for d.
