@@ -253,6 +253,27 @@ func TestSeedsSettleAloneAfterSlowLookup(t *testing.T) {
 	})
 }
 
+// Each lookup fails after 10 s while the name servers are down. The rounds that skip it meanwhile
+// must not lengthen the backoff, or the node would give up waiting and settle alone.
+func TestSeedsAreRetriedSoonAfterSlowFailure(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		c.addNode("seed")
+		m := c.addNode("m", func(cfg *Config) { cfg.Seeds = []string{"ring.example.com:1"} })
+		outageEndsAt := time.Now().Add(15 * time.Second)
+		m.engine.step(func(*core, instant) {
+			m.joiner.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) {
+				if time.Now().Before(outageEndsAt) {
+					sleepContext(ctx, 10*time.Second)
+					return nil, &net.DNSError{Err: "i/o timeout", IsTimeout: true}
+				}
+				return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
+			}
+		})
+		waitUntil(t, 25*time.Second, "joined", func() bool { return m.NumMembers() == 2 })
+	})
+}
+
 // While a lookup hangs, the other seeds are contacted at the usual interval. The lookup is replaced
 // after a limit, and ends with Shutdown.
 func TestSeedsAreNotDelayedByHangingLookup(t *testing.T) {
