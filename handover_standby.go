@@ -12,6 +12,9 @@ import (
 	"time"
 )
 
+// isStandby reports whether the recipient has only got an offer.
+func (rc *recipient) isStandby() bool { return rc.promotion != nil }
+
 // needsStandby reports whether the next member that the round contacts is to be a standby.
 func (r *handoverRound) needsStandby() bool {
 	return r.data.numCopies < numLeaveConfirmations && len(r.recipients) >= r.data.numCopies
@@ -20,19 +23,33 @@ func (r *handoverRound) needsStandby() bool {
 // promoteStandbys sends the data to standbys in place of the recipients that have failed or are
 // stuck, and reports whether it did. If the first ack is overdue, the recipients may be behind slow
 // links, so as many members get the data as are contacted at first.
-func (h *handover) promoteStandbys(ctx context.Context, r *handoverRound, tally roundTally) bool {
+func (h *handover) promoteStandbys(r *handoverRound, tally roundTally) bool {
 	numWanted := r.data.numCopies + tally.numStuck
 	overdueFor := min(time.Since(h.timeline.announceAt), time.Since(r.startedAt))
 	if tally.numAcked == 0 && overdueFor >= h.timeline.stallTimeout {
 		numWanted = max(numWanted, numLeaveConfirmations)
 	}
 	promoted := tally.ready[:clamp(numWanted-tally.numAcked-tally.numSending, 0, len(tally.ready))]
-	for _, n := range promoted {
+	for _, rc := range promoted {
 		data := h.dataForRecipient(r)
 		data.numCopies = 1
-		h.startTransfer(ctx, r, n, data)
+		rc.promotion <- data
+		*rc = recipient{round: r, node: rc.node, msgs: data.msgs, cancel: rc.cancel, contactedAt: time.Now()}
 	}
 	return len(promoted) > 0
+}
+
+// awaitPromotion reports that a standby would take the data, and waits until it is to get it. The
+// transfer then continues with the same offer, because another one would cost two round trips.
+func (t *transfer) awaitPromotion(ctx context.Context) error {
+	t.report(ctx, transferReport{status: transferAcked})
+	select {
+	case t.data = <-t.promotion:
+		t.promotion = nil
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // isStuck reports whether a recipient is getting the broadcasts on a stream, but its NotifyMsg does

@@ -53,6 +53,7 @@ func TestHandoverSendsAsManyCopiesAsQueue(t *testing.T) {
 		"slow NotifyMsg":          {numCopies: 1, numMessages: 100, notifyDelay: 100 * time.Millisecond},
 		"stream overtakes packet": {numCopies: 1, numMessages: 10, latency: 20 * time.Millisecond},
 		"stream follows packets":  {numCopies: 1, numMessages: 200, latency: 60 * time.Millisecond},
+		"ack waits for NotifyMsg": {numCopies: 1, numMessages: 10, latency: 15 * time.Millisecond, notifyDelay: 10 * time.Millisecond},
 		"retransmitted packet":    {numCopies: 1, numMessages: 10, notifyDelay: 30 * time.Millisecond, noStreams: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -108,6 +109,40 @@ func TestHandoverOfSingleCopyToleratesLostHostsWhenClusterStops(t *testing.T) {
 			}
 			queueNumbered(queue, 1, 100)
 			require.NoError(t, nodes[11].Close())
+		})
+	}
+}
+
+func TestHandoverSendsSingleCopyToFormerMembers(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numReceived atomic.Int32
+		c.grow(4, countMessages(&numReceived, 0))
+		delegate, queue := queueWithCopies(1)
+		m := c.grow(1, delegate)[4]
+		c.network.Partition([]string{"n5"})
+		waitUntil(t, 10*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 1 })
+		c.network.Heal()
+		queueNumbered(queue, 1, 100)
+		require.NoError(t, m.Close())
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 1, numReceived.Load())
+	})
+}
+
+// The timeout is five round trips, which do not suffice for a second offer to the standby.
+func TestHandoverOfSingleCopyPromotesStandbyWithoutNewOffer(t *testing.T) {
+	for leaving := range 3 {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var received messageSet
+			c.network.SetLatency(100*time.Millisecond, 0)
+			c.grow(3, received.record)
+			delegate, queue := queueWithCopies(1)
+			nodes := c.grow(1, delegate)
+			time.Sleep(10*time.Second + 10*time.Millisecond)
+			go nodes[leaving].Close()
+			msgs := queueNumbered(queue, 300, 20)
+			require.NoError(t, nodes[3].Leave(time.Second))
+			require.Zero(t, received.numMissing(msgs))
 		})
 	}
 }

@@ -102,12 +102,16 @@ func TestLeaveWithoutDataSucceedsIfMembersDie(t *testing.T) {
 // The peer is declared dead before, during or after the check of its refusal.
 func TestLeaveSucceedsIfPeerDiesAfterExit(t *testing.T) {
 	for delay := 3 * time.Second; delay < 7*time.Second; delay += 250 * time.Millisecond {
-		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes := c.grow(2, withState)
-			require.NoError(t, nodes[1].Shutdown())
-			time.Sleep(delay)
-			require.NoError(t, nodes[0].Close(), "%v after the exit", delay)
-		})
+		for _, latency := range []time.Duration{time.Millisecond, 300 * time.Millisecond} {
+			runClusterSerial(t, func(t *testing.T, c *cluster) {
+				c.network.SetLatency(latency, 0)
+				nodes := c.grow(2, withState, func(cfg *memberlist.Config) { cfg.ProbeTimeout += latency })
+				time.Sleep(10 * time.Second)
+				require.NoError(t, nodes[1].Shutdown())
+				time.Sleep(delay)
+				require.NoError(t, nodes[0].Leave(10*time.Second), "%v after the exit, latency %v", delay, latency)
+			})
+		}
 	}
 }
 
@@ -121,6 +125,18 @@ func TestLeaveWithShortTimeoutSucceedsAfterPeerExit(t *testing.T) {
 				require.NoError(t, peer.Shutdown())
 				queue([]byte("goodbye"))
 				require.NoError(t, m.Leave(time.Second))
+			})
+		})
+	}
+}
+
+func TestLeaveShorterThanProbeTimeoutSucceedsAfterPeerExit(t *testing.T) {
+	for name, delegate := range map[string]option{"state": withState, "no data": func(*memberlist.Config) {}} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				nodes := c.grow(2, grafanaProbeTiming, delegate)
+				require.NoError(t, nodes[1].Shutdown())
+				require.NoError(t, nodes[0].Leave(time.Second))
 			})
 		})
 	}
