@@ -118,9 +118,10 @@ func TestHandoverSendsSingleCopyToFormerMembers(t *testing.T) {
 		var numReceived atomic.Int32
 		c.grow(4, countMessages(&numReceived, 0))
 		delegate, queue := queueWithCopies(1)
-		m := c.grow(1, delegate)[4]
+		m := c.grow(1, delegate, func(cfg *memberlist.Config) { cfg.GossipToTheDeadTime = time.Hour })[4]
 		c.network.Partition([]string{"n5"})
 		waitUntil(t, 10*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 1 })
+		time.Sleep(10 * time.Millisecond)
 		c.network.Heal()
 		queueNumbered(queue, 1, 100)
 		require.NoError(t, m.Close())
