@@ -260,7 +260,7 @@ func TestSeedsAreRetriedSoonAfterSlowFailure(t *testing.T) {
 		c := newTestCluster(t)
 		c.addNode("seed")
 		m := c.addNode("m", func(cfg *Config) { cfg.Seeds = []string{"ring.example.com:1"} })
-		outageEndsAt := time.Now().Add(15 * time.Second)
+		outageEndsAt := time.Now().Add(19 * time.Second)
 		m.engine.step(func(*core, instant) {
 			m.joiner.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) {
 				if time.Now().Before(outageEndsAt) {
@@ -270,7 +270,7 @@ func TestSeedsAreRetriedSoonAfterSlowFailure(t *testing.T) {
 				return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 			}
 		})
-		waitUntil(t, 25*time.Second, "joined", func() bool { return m.NumMembers() == 2 })
+		waitUntil(t, 26*time.Second, "joined", func() bool { return m.NumMembers() == 2 })
 	})
 }
 
