@@ -47,7 +47,7 @@ func (s *simulation) countMessages(_, _ netip.AddrPort, packet []byte) {
 
 // countGauges adds the gauges of a process at an inspection.
 func (s *simulation) countGauges(metrics map[string]float64) {
-	for _, name := range []string{"health_score", "members", "lost", "broadcast_queue", "streams_open"} {
+	for _, name := range []string{"health_score", "members", "lost", "broadcast_queue", "streams_open", "streams_memory_bytes"} {
 		s.activity.add(Metric("sum of "+name), metrics[name])
 	}
 }

@@ -34,6 +34,8 @@ type app struct {
 	exit       Exit          // set as soon as the process begins to stop
 	lastLeave  *call         // nil unless exit is exitLeave
 
+	mayMeetOwnLeave bool // gossip may still have carried its predecessor's leave when it started
+
 	numUpdates     int
 	events         []event
 	members        map[string]node.Member // according to the events

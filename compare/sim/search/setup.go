@@ -3,6 +3,7 @@ package search
 // This file defines what the settings of a plan control.
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -235,6 +236,9 @@ func (su *Setup) usesDatagrams() bool { return !su.isGrafanaHost() && su.Host !=
 func (su *Setup) hasDelegate() bool   { return su.App != appNone }
 func (su *Setup) hasMap() bool        { return su.App == appMap || su.App == appReconcile }
 func (su *Setup) hasState() bool      { return su.hasMap() || (su.hasDelegate() && !su.NoState) }
+
+// firstKey returns the key with which the cluster starts.
+func (su *Setup) firstKey() []byte { return bytes.Repeat([]byte{1}, su.KeySize) }
 
 // isSlow reports whether the link of a node has SlowBandwidth.
 func (su *Setup) isSlow(number int) bool { return su.Nodes-su.SlowNodes <= number && number < su.Nodes }

@@ -3,7 +3,6 @@ package search
 // This file holds the state of a run.
 
 import (
-	"bytes"
 	"io"
 	"runtime"
 	"slices"
@@ -95,7 +94,7 @@ func newSimulation(j Job, log io.Writer) (*simulation, error) {
 	}
 	o := cluster.Options{Conditions: su.network(), Seed: j.Seed, Log: log, Profile: su.profile()}
 	if su.KeySize > 0 {
-		o.Keys = [][]byte{bytes.Repeat([]byte{1}, su.KeySize)}
+		o.Keys = [][]byte{su.firstKey()}
 	}
 	s := &simulation{
 		Cluster: cluster.New[*app](o), plan: j.Plan, setup: su, subject: j.Subject, seed: j.Seed, log: log,

@@ -160,6 +160,9 @@ func (s *simulation) startStrangers(st Step) {
 	}
 	if s.setup.KeySize > 0 {
 		run("without a key", nil, label, s.newAddr())
+		if !slices.ContainsFunc(s.Keys(), func(key []byte) bool { return bytes.Equal(key, s.setup.firstKey()) }) {
+			run("with a retired key", [][]byte{s.setup.firstKey()}, label, s.newAddr())
+		}
 		run("with another key", [][]byte{bytes.Repeat([]byte{2}, s.setup.KeySize)}, label, s.newAddr())
 	}
 	if s.setup.Allowlist {
