@@ -84,7 +84,7 @@ var aims = []aim{
 	{
 		weight: 16, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
 		dimensions: []dimension{
-			{"Nodes", 1, "3 4 5 6 8 12"},
+			{"Nodes", 1, "4 4 5 6 8 12"},
 			{"LastWrites", 0.8, "1 3"},
 			{"LeaveTimeout", 0.8, "10s"},
 			shortPaths,
@@ -170,7 +170,7 @@ func drawImportOnNarrowLinks(d stepDrawer) []Step {
 // drawGroupRestart returns the restart of a group whose new processes meet each other first.
 func drawGroupRestart(d stepDrawer) []Step {
 	return []Step{{
-		Kind: stepRestart, For: pick(d.Rand, time.Second, 3*time.Second, 10*time.Second),
-		Node: d.node(), Count: 2 + d.IntN(d.setup.Nodes/2), Exit: d.exit(), Return: returnTogether,
+		Kind: stepRestart, For: pick(d.Rand, time.Second, 3*time.Second, 3*time.Second, 10*time.Second),
+		Node: d.node(), Count: 2 + d.IntN(d.setup.Nodes/2-1), Exit: d.exit(), Return: returnTogether,
 	}}
 }

@@ -213,6 +213,8 @@ func (su *Setup) validate() error {
 		return errors.New("search: WriteDelay, DialDelay, FirstWriteOnly and ThirdPreset need Host=custom")
 	case su.SlowNodes < 0 || su.SlowNodes >= su.Nodes || (su.SlowNodes > 0 && su.SlowBandwidth <= 0):
 		return errors.New("search: SlowNodes needs a SlowBandwidth, and at least one fast node")
+	case su.SharedIP && su.config.ProtocolVersion < 2:
+		return errors.New("search: SharedIP needs protocol version 2, because version 1 ignores the ports of peers")
 	case (su.SharedKeys || su.Deletions) && !su.hasMap():
 		return errors.New("search: SharedKeys and Deletions need a map")
 	case su.App == appNone && !hasOwnTransport:
