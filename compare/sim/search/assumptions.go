@@ -202,7 +202,8 @@ func (su *Setup) numHops() time.Duration {
 
 // reconciliationBound returns the time within which Reconcile makes all replicas equal, if X is transfer.
 func (s *simulation) reconciliationBound(transfer time.Duration) time.Duration {
-	return s.pushPullPeriod() + time.Minute + 4*s.setup.numHops()*transfer
+	const numCopies = 8 // a slow node can receive the same data from several peers at once
+	return s.pushPullPeriod() + time.Minute + (4*s.setup.numHops()+numCopies)*transfer
 }
 
 // convergenceBound returns the time within which all replicas become equal, and false if the data is
@@ -211,7 +212,11 @@ func (s *simulation) convergenceBound() (time.Duration, bool) {
 	if s.setup.App == appReconcile && !s.isMixed() {
 		// ckit ends every stream after TCPTimeout, whatever its progress.
 		endsStreams := s.setup.Host == hostCkit || s.setup.stallsStreams()
-		return s.reconciliationBound(s.transferTime(s.Net.Now())), !endsStreams || s.fitsInStream()
+		// Periodic reconciliations add further copies of a transfer that outlasts their interval.
+		const maxNodesForLongTransfers = 8
+		transfer := s.transferTime(s.Net.Now())
+		pilesUp := transfer > s.pushPullPeriod() && s.setup.Nodes > maxNodesForLongTransfers
+		return s.reconciliationBound(transfer), !pilesUp && (!endsStreams || s.fitsInStream())
 	}
 	return (s.setup.numHops() + 8) * s.pushPullPeriod(), s.fitsInStream()
 }
