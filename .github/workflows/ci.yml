@@ -78,7 +78,7 @@ jobs:
     env:
       PART: ${{ matrix.part }}
       # These parts use network namespaces.
-      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "race", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts"]'), matrix.part) }}
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "race", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
     steps:
       - uses: actions/checkout@v7
         with:
@@ -96,6 +96,7 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install -y iproute2 nftables
+          if [ "$PART" = cli ]; then sudo apt-get install -y serf; fi
           sudo env "PATH=$PATH" .ci/nightly "$PART"
       - name: Show the report
         if: always()
