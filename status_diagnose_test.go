@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -348,7 +349,8 @@ func TestStatusReportsUnwritablePeersFile(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, dir, lines := newTestCluster(t), filepath.Join(t.TempDir(), "dir"), new(logBuffer)
 		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = filepath.Join(dir, "peers"), lines })
-		require.NoError(t, os.Remove(dir))
+		synctest.Wait() // the node may still be writing its first files
+		require.NoError(t, os.RemoveAll(dir))
 		require.NoError(t, os.WriteFile(dir, nil, 0o600))
 		joinNode(t, c.addNode("n2"), m)
 		h := m.StatusHandler(StatusOptions{})
