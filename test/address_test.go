@@ -322,6 +322,22 @@ func TestNameConflictIsLoggedAndFirstNodeWins(t *testing.T) {
 	}
 }
 
+// The duplicate continues above the member's incarnation, and leaves before the member can react.
+func TestNameConflictIgnoresImmediateLeaveOfDistantDuplicate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.network.SetLatency(100*time.Millisecond, 0)
+		nodes, recorders := c.growRecorded(3)
+		require.NoError(t, nodes[2].UpdateNode(5*time.Second))
+		time.Sleep(10 * time.Second)
+		duplicate := c.addNode("duplicate", routeByAddress, func(cfg *memberlist.Config) { cfg.Name = "n3" })
+		joinNode(t, duplicate, nodes[0])
+		require.NoError(t, duplicate.Close())
+		time.Sleep(10 * time.Second)
+		require.Zero(t, recorders["n1"].countTransitions(memberlist.StateLeft, "n3"))
+		require.Zero(t, recorders["n2"].countTransitions(memberlist.StateLeft, "n3"))
+	})
+}
+
 // If a second node with a member's name leaves, no application is notified that the member has left
 // or changed. The member's own leave is still accepted promptly.
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
