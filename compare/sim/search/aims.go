@@ -171,6 +171,6 @@ func drawImportOnNarrowLinks(d stepDrawer) []Step {
 func drawGroupRestart(d stepDrawer) []Step {
 	return []Step{{
 		Kind: stepRestart, For: pick(d.Rand, time.Second, 3*time.Second, 3*time.Second, 10*time.Second),
-		Node: d.node(), Count: 2 + d.IntN(d.setup.Nodes/2-1), Exit: d.exit(), Return: returnTogether,
+		Node: d.node(), Count: 2 + d.IntN(max(1, d.setup.Nodes/2-1)), Exit: d.exit(), Return: returnTogether,
 	}}
 }
