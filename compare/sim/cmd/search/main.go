@@ -78,7 +78,7 @@ func parseFlags() *options {
 		return nil
 	})
 	flag.DurationVar(&o.shrinkTimeout, "shrink", time.Minute, "`time` for shrinking the first violation of each kind")
-	flag.BoolVar(&o.mustRecur, "recur", false, "fail only for a violation that recurs twice in its replays")
+	flag.BoolVar(&o.mustRecur, "recur", false, "fail only for a violation that recurs in several replays")
 	flag.BoolVar(&o.failsFast, "failfast", false, "stop at the first failure")
 	flag.BoolVar(&o.isRecording, "record", false, "with -corpus: update the ranges instead of checking them")
 	report.OutVar(&o.out, "write the summary to this `directory`")
