@@ -9,14 +9,15 @@ import "time"
 const frameOverhead = 78
 
 // link is one direction of a host's link: a FIFO queue of unlimited length. With
-// Conditions.FairLinks, each stream has at most one segment in that queue, so the streams take turns
-// and a packet waits for only one segment of each. net.mu protects a link.
+// Conditions.FairLinks, each stream has at most one segment in that queue, so the streams take
+// turns and a packet waits for only one segment of each. net.mu protects a link.
 type link struct {
 	bandwidth int           // in bits per second; 0 means unlimited
 	idleAt    time.Duration // when everything in the queue has passed
 	drainedAt time.Duration // when the held segments have passed too
 
-	// held has an entry for each stream with a segment in the queue, which lists its later segments.
+	// held has an entry for each stream with a segment in the queue, which lists its later
+	// segments.
 	held        map[*stream][]*crossing
 	peakBacklog time.Duration
 }
@@ -79,8 +80,8 @@ func (c *crossing) fire(n *Network, now time.Duration) {
 	n.schedule(l.enqueue(now, later[0].size), later[0])
 }
 
-// SetBandwidth replaces Conditions.Bandwidth for the endpoint's link. It must be called before anything
-// is sent.
+// SetBandwidth replaces Conditions.Bandwidth for the endpoint's link. It must be called before
+// anything is sent.
 func (e *Endpoint) SetBandwidth(bitsPerSecond int) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
@@ -100,8 +101,8 @@ func (e *Endpoint) TakePeakBacklog() (peak time.Duration) {
 	return peak
 }
 
-// Window returns the number of bytes that a stream may have in flight on a link of some bandwidth. On a
-// fair link it follows the bandwidth, as a kernel's send buffer follows the congestion window.
+// Window returns the number of bytes that a stream may have in flight on a link of some bandwidth.
+// On a fair link it follows the bandwidth, as a kernel's send buffer follows the congestion window.
 func (c Conditions) Window(bandwidth int) int {
 	const minWindowSize = 32 << 10
 	if !c.FairLinks || bandwidth <= 0 {

@@ -1,8 +1,8 @@
 package search
 
-// This file measures how much each mechanism of the library does during the workload. The mechanisms
-// back each other up, so a guarantee often still holds if one of them is broken, but these figures
-// change. See ranges.go.
+// This file measures how much each mechanism of the library does during the workload. The
+// mechanisms back each other up, so a guarantee often still holds if one of them is broken, but
+// these figures change. See ranges.go.
 
 import (
 	"net/netip"
@@ -125,8 +125,8 @@ func (s *simulation) measureActivity() {
 	s.outcome.Activity = totals
 }
 
-// eventDelays returns the times from the presumed causes of the events of a kind to those events. It
-// covers the time from the start of the workload until the cluster stops.
+// eventDelays returns the times from the presumed causes of the events of a kind to those events.
+// It covers the time from the start of the workload until the cluster stops.
 func (s *simulation) eventDelays(kind string) (delays mean) {
 	updates := s.callsOf(callUpdate)
 	for _, p := range s.processes {

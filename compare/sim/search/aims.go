@@ -127,8 +127,8 @@ func drawLongFault(d stepDrawer) []Step {
 	}}
 }
 
-// drawFaultDuringLeave returns a leave, and a fault of that node or of its peers that begins shortly
-// before the call or during it.
+// drawFaultDuringLeave returns a leave, and a fault of that node or of its peers that begins
+// shortly before the call or during it.
 func drawFaultDuringLeave(d stepDrawer) []Step {
 	leave := Step{Kind: stepStop, At: 5 * time.Second, Node: d.node(), Exit: exitLeave}
 	lead := pick(d.Rand, between(d.Rand, 0, 4*time.Second), between(d.Rand, -20*time.Millisecond, 50*time.Millisecond))
@@ -146,8 +146,8 @@ func drawFaultDuringLeave(d stepDrawer) []Step {
 	return []Step{fault, leave}
 }
 
-// drawTransfersToSlowPeers returns an import that occupies the slow links. In the meantime, a fast node
-// writes more, leaves, and joins again with the state that it had.
+// drawTransfersToSlowPeers returns an import that occupies the slow links. In the meantime, a fast
+// node writes more, leaves, and joins again with the state that it had.
 func drawTransfersToSlowPeers(d stepDrawer) []Step {
 	const size = 20_000
 	writer := d.IntN(d.setup.Nodes - d.setup.SlowNodes)

@@ -150,8 +150,9 @@ func (a *app) work(delay time.Duration) {
 	}
 }
 
-// workInLockedCallback is work for the callbacks during which v0.7.0 holds a mutex. It does not delay
-// them under v0.7.0, because virtual time stands still while another goroutine waits for a mutex.
+// workInLockedCallback is work for the callbacks during which v0.7.0 holds a mutex. It does not
+// delay them under v0.7.0, because virtual time stands still while another goroutine waits for a
+// mutex.
 func (a *app) workInLockedCallback(delay time.Duration) {
 	if a.version != Reference {
 		a.work(delay)

@@ -205,7 +205,8 @@ func (q *ownQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	return p.msgs
 }
 
-// offerOldest adds the oldest messages to a packet, and drops those that it has offered often enough.
+// offerOldest adds the oldest messages to a packet, and drops those that it has offered often
+// enough.
 func (q *ownQueue) offerOldest(p *packet, maxOffers int) {
 	var again []offer
 	for len(q.pending) > 0 && p.add(q.pending[0].msg) {

@@ -16,8 +16,8 @@ type mapSharer struct {
 	data node.Map
 }
 
-// newMapSharer connects a map to a Broadcaster. Under v0.7.0, which lacks that type, it connects the
-// map to a Delegate that does the same without Reconcile.
+// newMapSharer connects a map to a Broadcaster. Under v0.7.0, which lacks that type, it connects
+// the map to a Delegate that does the same without Reconcile.
 func newMapSharer(a *app) (sharer, node.Delegate) {
 	m := &mapSharer{app: a}
 	name := nameOf(a.process.Number)
@@ -80,8 +80,8 @@ func (m *mapSharer) recordBroadcast(key string) {
 	}
 }
 
-// wrongEntry describes an entry in which the map differs from the newest writes that it has applied. It
-// returns an empty string if there is none.
+// wrongEntry describes an entry in which the map differs from the newest writes that it has
+// applied. It returns an empty string if there is none.
 func (m *mapSharer) wrongEntry() string {
 	content := maps.Collect(m.data.All())
 	s := m.sim

@@ -23,8 +23,8 @@ func (su *Setup) isOrdinary() bool {
 	return isNetworkOrdinary && slowest <= maxDelay && su.hasOrdinaryConfig()
 }
 
-// hasOrdinaryConfig reports whether all nodes have the same configuration, in which every mechanism is
-// on and no limit is below that of the local preset.
+// hasOrdinaryConfig reports whether all nodes have the same configuration, in which every mechanism
+// is on and no limit is below that of the local preset.
 func (su *Setup) hasOrdinaryConfig() bool {
 	c := su.config
 	least := memberlist.DefaultLocalConfig()
@@ -48,8 +48,8 @@ func (su *Setup) hasOrdinaryConfig() bool {
 // packets.
 func (su *Setup) isLossless() bool { return su.isOrdinary() && su.Loss == 0 && !su.Disorder }
 
-// hasSlowTransport reports whether the transport cannot send ten packets per second. ckit waits for the
-// response to each packet before it sends the next.
+// hasSlowTransport reports whether the transport cannot send ten packets per second. ckit waits for
+// the response to each packet before it sends the next.
 func (su *Setup) hasSlowTransport() bool {
 	return su.Host == hostCkit && su.RoundTrip > 100*time.Millisecond
 }
@@ -115,12 +115,12 @@ func (s *simulation) suspicionBound() (time.Duration, bool) {
 	return timeouts + 10*c.ProbeInterval + time.Duration(n)*2*time.Millisecond, shortest > 0 && s.setup.ThirdPreset == ""
 }
 
-// healingBound returns H, the time after the last fault within which all member lists are right. The
-// caller holds s.mu.
+// healingBound returns H, the time after the last fault within which all member lists are right.
+// The caller holds s.mu.
 func (s *simulation) healingBound() time.Duration { return s.detectionBound() + 2*s.pushPullPeriod() }
 
-// dataAt returns the size and the number of the writes that had not been replaced at a time. No queue
-// and no user state was larger. The caller holds s.mu.
+// dataAt returns the size and the number of the writes that had not been replaced at a time. No
+// queue and no user state was larger. The caller holds s.mu.
 func (s *simulation) dataAt(at time.Duration) (numBytes, numWrites int) {
 	const overhead = 40 // a key, a node name and a timestamp
 	for _, w := range s.writes {
@@ -138,7 +138,8 @@ func (s *simulation) transferTime(at time.Duration) time.Duration {
 	return s.transferTimeOn(s.setup.narrowestBandwidth(), at)
 }
 
-// transferTimeOn is like transferTime for a link of the given bandwidth, which is 0 if it is unlimited.
+// transferTimeOn is like transferTime for a link of the given bandwidth, which is 0 if it is
+// unlimited.
 func (s *simulation) transferTimeOn(bandwidth int, at time.Duration) time.Duration {
 	const legacyPacing = 4 * time.Millisecond // per message for a node that does not ack
 	su := s.setup
@@ -160,8 +161,8 @@ func (s *simulation) fitsInStream() bool {
 	return 4*s.transferTime(s.Net.Now()) <= s.setup.config.TCPTimeout
 }
 
-// stallsStreams reports whether a segment can wait in a link's queue for TCPTimeout, so that its stream
-// makes no progress for that long.
+// stallsStreams reports whether a segment can wait in a link's queue for TCPTimeout, so that its
+// stream makes no progress for that long.
 func (su *Setup) stallsStreams() bool {
 	bandwidth := su.narrowestBandwidth()
 	if bandwidth == 0 {
@@ -174,12 +175,12 @@ func (su *Setup) stallsStreams() bool {
 	return !su.isLossless() && drainTime >= su.config.TCPTimeout
 }
 
-// numTransfers is the multiple of X that the time bounds allow for. A node sends its data to several
-// members over one link, and each exchange takes several round trips.
+// numTransfers is the multiple of X that the time bounds allow for. A node sends its data to
+// several members over one link, and each exchange takes several round trips.
 const numTransfers = 12
 
-// broadcastBound returns the time within which a node sends a broadcast that it queues at a time. The
-// caller holds s.mu.
+// broadcastBound returns the time within which a node sends a broadcast that it queues at a time.
+// The caller holds s.mu.
 func (s *simulation) broadcastBound(at time.Duration) time.Duration {
 	const packetSize = 1400
 	_, numWrites := s.dataAt(at)
@@ -200,14 +201,15 @@ func (su *Setup) numHops() time.Duration {
 	return time.Duration(math.Ceil(math.Log2(float64(su.Nodes))))
 }
 
-// reconciliationBound returns the time within which Reconcile makes all replicas equal, if X is transfer.
+// reconciliationBound returns the time within which Reconcile makes all replicas equal, if X is
+// transfer.
 func (s *simulation) reconciliationBound(transfer time.Duration) time.Duration {
 	const numCopies = 8 // a slow node can receive the same data from several peers at once
 	return s.pushPullPeriod() + time.Minute + (4*s.setup.numHops()+numCopies)*transfer
 }
 
-// convergenceBound returns the time within which all replicas become equal, and false if the data is
-// too large for any promise. The caller holds s.mu.
+// convergenceBound returns the time within which all replicas become equal, and false if the data
+// is too large for any promise. The caller holds s.mu.
 func (s *simulation) convergenceBound() (time.Duration, bool) {
 	if s.setup.App == appReconcile && !s.isMixed() {
 		// ckit ends every stream after TCPTimeout, whatever its progress.

@@ -129,7 +129,8 @@ func (s *simulation) startWorkload(until time.Duration) {
 	every := func(purpose string, interval time.Duration, f func(from, to *process)) {
 		rng := simnet.Random(s.seed, purpose)
 		s.repeat(rng, interval, until, func() {
-			// The choice does not depend on which nodes are running, which differs between libraries.
+			// The choice does not depend on which nodes are running, which differs between
+			// libraries.
 			first := rng.IntN(su.Nodes)
 			from := s.Process(first)
 			to := s.Process((first + 1 + rng.IntN(su.Nodes-1)) % su.Nodes)
@@ -162,8 +163,8 @@ func (s *simulation) canCall(p *process) bool {
 	return p.IsRunning() && !s.history.isStalled(p.Number, span{now, now})
 }
 
-// repeat calls f in the background at about the given interval, unless that is zero. The jitter keeps
-// the calls out of step with the gossip rounds of v0.7.0, which have none.
+// repeat calls f in the background at about the given interval, unless that is zero. The jitter
+// keeps the calls out of step with the gossip rounds of v0.7.0, which have none.
 func (s *simulation) repeat(rng *rand.Rand, interval, until time.Duration, f func()) {
 	if interval <= 0 {
 		return

@@ -48,8 +48,8 @@ func (s *simulation) checkCallbacks() {
 	}
 }
 
-// checkEventsPrecede checks that the events that a successful call causes come before its return, and
-// before the messages that follow it.
+// checkEventsPrecede checks that the events that a successful call causes come before its return,
+// and before the messages that follow it.
 func (s *simulation) checkEventsPrecede(c *call) {
 	a := c.caller.App
 	switch c.kind {

@@ -65,8 +65,8 @@ func (s *simulation) awaitIdle() {
 	}
 }
 
-// observeActivity watches the cluster for ten probe intervals, and describes how it exceeds the limits
-// of an idle cluster. It returns an empty string if the cluster is idle.
+// observeActivity watches the cluster for ten probe intervals, and describes how it exceeds the
+// limits of an idle cluster. It returns an empty string if the cluster is idle.
 func (s *simulation) observeActivity() string {
 	const (
 		numIntervals  = 10

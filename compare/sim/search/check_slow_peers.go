@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// promisesSlowPeers reports whether the plan has slow nodes, and meets the assumptions of the guarantee. A
-// transport that sends packets on connections has few writers, which a slow peer can occupy.
+// promisesSlowPeers reports whether the plan has slow nodes, and meets the assumptions of the
+// guarantee. A transport that sends packets on connections has few writers, which a slow peer can
+// occupy.
 func (s *simulation) promisesSlowPeers() bool {
 	su := s.setup
 	return su.SlowNodes > 0 && su.isLossless() && su.usesDatagrams() &&
@@ -48,8 +49,8 @@ func (s *simulation) slowPeerBound(at time.Duration) time.Duration {
 }
 
 // hasOnlySlowPeers reports whether saturated slow links were the only fault during a span and the
-// maximum suspicion timeout before it, except that the given node may have stopped or started. If so,
-// and a slow link was saturated during the span, it records that the check could have failed.
+// maximum suspicion timeout before it, except that the given node may have stopped or started. If
+// so, and a slow link was saturated during the span, it records that the check could have failed.
 func (s *simulation) hasOnlySlowPeers(check Check, during span, except int) bool {
 	isSlowLink := func(f *fault) bool { return f.class == saturation && s.setup.isSlow(f.number) }
 	recent := span{during.from - s.setup.maxSuspicion(), during.to}
@@ -72,13 +73,14 @@ func (s *simulation) fastMembers(p *process, during span) []*process {
 	})
 }
 
-// isMemberDuring reports whether a process had joined before a span, and was a member until its end.
+// isMemberDuring reports whether a process had joined before a span, and was a member until its
+// end.
 func (s *simulation) isMemberDuring(p *process, during span) bool {
 	return p.App.joinedAt < during.from && during.to < p.App.stoppedAt && !s.history.isAbsent(p.Number, during)
 }
 
-// checkJoinBesideSlowSeeds checks that a node soon lists a fast seed, however long Join itself waits for
-// the slow seeds.
+// checkJoinBesideSlowSeeds checks that a node soon lists a fast seed, however long Join itself
+// waits for the slow seeds.
 func (s *simulation) checkJoinBesideSlowSeeds(c *call) {
 	bound := s.slowPeerBound(c.from)
 	for _, seed := range c.peers {
@@ -124,8 +126,8 @@ func (s *simulation) checkLeaveBesideSlowPeers(c *call) {
 	}
 }
 
-// checkSpreadBesideSlowPeers checks that a write soon reaches a fast member. If its origin reconciles with
-// all peers at once, it must soon reach every fast member.
+// checkSpreadBesideSlowPeers checks that a write soon reaches a fast member. If its origin
+// reconciles with all peers at once, it must soon reach every fast member.
 func (s *simulation) checkSpreadBesideSlowPeers(w *write) {
 	const numPartners = 3
 	bound := s.slowPeerBound(w.at)
@@ -143,8 +145,8 @@ func (s *simulation) checkSpreadBesideSlowPeers(w *write) {
 	}
 }
 
-// awaitFastReplicas checks that the fast nodes exchange their writes as quickly as they would without the
-// slow ones. The faults have just ended.
+// awaitFastReplicas checks that the fast nodes exchange their writes as quickly as they would
+// without the slow ones. The faults have just ended.
 func (s *simulation) awaitFastReplicas() {
 	su := s.setup
 	if !s.promisesSlowPeers() || su.App != appReconcile {

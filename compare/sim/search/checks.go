@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Check is one claim of a guarantee, which docs/reference/guarantees.md states under the same number
-// and name.
+// Check is one claim of a guarantee, which docs/reference/guarantees.md states under the same
+// number and name.
 type Check string
 
 // The checks of the guarantees.
@@ -85,8 +85,8 @@ func newOutcome() Outcome {
 
 // Verdict is the result of a check in one run.
 type Verdict struct {
-	// CouldFail is set if the run had the situation that the check is about, such as a crash for the
-	// check of detection. A check also applies to other runs, but passes them trivially.
+	// CouldFail is set if the run had the situation that the check is about, such as a crash for
+	// the check of detection. A check also applies to other runs, but passes them trivially.
 	CouldFail bool
 	Violation string  // describes the first violation; empty if there was none
 	BoundUsed float64 // the largest fraction of a bound that was needed

@@ -21,7 +21,8 @@ type comparison struct {
 }
 
 // isFair reports whether a difference would be due to the subject. v0.7.0 always runs alone, so a
-// subject that shares the cluster with the baseline commit would be blamed for that commit's faults.
+// subject that shares the cluster with the baseline commit would be blamed for that commit's
+// faults.
 func (c comparison) isFair() bool {
 	return c.baseline != Reference || !slices.Contains(c.plan.Settings, "Mixed="+string(Released))
 }
@@ -32,8 +33,8 @@ func (c comparison) worseMetrics(p pair) []Metric {
 	return slices.DeleteFunc(metrics, func(m Metric) bool { return !c.isWorse(m, p) })
 }
 
-// isWorse reports whether a metric is clearly worse with the subject, beyond any known cost, and does
-// not pay for a better result.
+// isWorse reports whether a metric is clearly worse with the subject, beyond any known cost, and
+// does not pay for a better result.
 func (c comparison) isWorse(metric Metric, p pair) bool {
 	m := p.subject.Measurements[metric]
 	base, isMeasured := p.baseline.Measurements[metric]
@@ -50,9 +51,9 @@ func (c comparison) isWorse(metric Metric, p pair) bool {
 func exceeds(a, b Measurement) bool { return a.Value > minRatio*b.Value && a.Value > b.Value+a.Margin }
 
 // recurs runs further pairs, and reports whether a metric that was worse once is worse by more than
-// chance. It keeps a score, which rises when the metric is worse, and falls faster when it is better
-// than when it is similar. If neither version is better, the score reaches its goal in fewer than one
-// of 1,000 attempts.
+// chance. It keeps a score, which rises when the metric is worse, and falls faster when it is
+// better than when it is similar. If neither version is better, the score reaches its goal in fewer
+// than one of 1,000 attempts.
 func (c comparison) recurs(metric Metric, pairAt func(int) (pair, error)) (description string, isWorse bool) {
 	const (
 		goal       = 16

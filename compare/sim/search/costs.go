@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// cost is a situation in which some metrics may be worse than with v0.7.0, up to a limit. A difference
-// is within the limit if either the ratio or the excess is.
+// cost is a situation in which some metrics may be worse than with v0.7.0, up to a limit. A
+// difference is within the limit if either the ratio or the excess is.
 type cost struct {
 	situation string                  // the beginning of its row in costs.md
 	applies   func(Plan, *Setup) bool // nil if the cost applies to every plan
@@ -208,8 +208,8 @@ func hasShortLeave(p Plan, su *Setup) bool {
 	return su.LeaveTimeout <= time.Second || p.hasStep(stepLeaveAndJoin)
 }
 
-// mayOvertake reports whether a leave may reach a member before a rebroadcast of the node's last write.
-// That must not happen to Serf's intent on a sound network.
+// mayOvertake reports whether a leave may reach a member before a rebroadcast of the node's last
+// write. That must not happen to Serf's intent on a sound network.
 func mayOvertake(p Plan, su *Setup) bool {
 	isPrompt := su.isLossless() && su.NotifyMsgDelay == 0 && su.RoundTrip <= su.config.GossipInterval
 	return !su.Intent || su.LastWrites > 3 || !isPrompt || hasShortLeave(p, su)
@@ -227,8 +227,8 @@ func saturatesLink(p Plan, su *Setup) bool {
 	return 0 < bandwidth && bandwidth <= maxBandwidth && (p.hasStep(stepImport) || fillsQueue(p, su))
 }
 
-// rejoinsWithoutReconcile reports whether nodes join a running cluster in which only push/pulls repair
-// what gossip has missed.
+// rejoinsWithoutReconcile reports whether nodes join a running cluster in which only push/pulls
+// repair what gossip has missed.
 func rejoinsWithoutReconcile(p Plan, su *Setup) bool {
 	return su.App != appReconcile && (su.RejoinInterval > 0 || p.hasStep(stepRestart, stepRolling, stepLeaveAndJoin))
 }

@@ -1,12 +1,12 @@
-// Package search looks for violations of docs/reference/guarantees.md in random clusters, which run in
-// virtual time. The command in sim/cmd/search drives it.
+// Package search looks for violations of docs/reference/guarantees.md in random clusters, which run
+// in virtual time. The command in sim/cmd/search drives it.
 //
 // # Plans
 //
-// A seed determines a [Plan]: a [Setup], which describes the cluster, its network and its application,
-// and a few [Step]s, such as outages, restarts and imports. Most plans are aimed at a situation in which
-// some guarantees can fail, such as a fault during Leave. [Job.Run] takes every plan through the same
-// phases:
+// A seed determines a [Plan]: a [Setup], which describes the cluster, its network and its
+// application, and a few [Step]s, such as outages, restarts and imports. Most plans are aimed at a
+// situation in which some guarantees can fail, such as a fault during Leave. [Job.Run] takes every
+// plan through the same phases:
 //
 //  1. The nodes start and join.
 //  2. The steps run, while the applications keep writing and sending.
@@ -16,28 +16,30 @@
 //
 // # Checks
 //
-// A run records its faults, calls, events and writes. Each [Check] evaluates one claim of a guarantee
-// wherever that record meets the claim's assumptions. A search reports in how many plans each check could
-// have failed, which should be at least a tenth, and fails if that share is far lower.
+// A run records its faults, calls, events and writes. Each [Check] evaluates one claim of a
+// guarantee wherever that record meets the claim's assumptions. A search reports in how many plans
+// each check could have failed, which should be at least a tenth, and fails if that share is far
+// lower.
 //
-// The same plan also runs with v0.7.0 and with a baseline commit of this library. A [Metric] counts as
-// worse if it is more than three times as high, by more than a margin, unless costs.md lists that as a
-// cost compared with v0.7.0. It has to be worse in most of a series of further runs, which rules out
-// chance.
+// The same plan also runs with v0.7.0 and with a baseline commit of this library. A [Metric] counts
+// as worse if it is more than three times as high, by more than a margin, unless costs.md lists
+// that as a cost compared with v0.7.0. It has to be worse in most of a series of further runs,
+// which rules out chance.
 //
 // # The corpus
 //
 // The library's mechanisms back each other up, so the guarantees often hold even if one of them is
-// broken. The plans of the corpus therefore exercise one mechanism each, and their activity (messages,
-// callbacks, counters and delays) must stay within the [Ranges] that were recorded for them, in both
-// directions.
+// broken. The plans of the corpus therefore exercise one mechanism each, and their activity
+// (messages, callbacks, counters and delays) must stay within the [Ranges] that were recorded for
+// them, in both directions.
 //
 // # Replays
 //
 // [Shrink] removes steps, settings and nodes for as long as a plan still fails. A replay needs the
 // text of the remaining plan, and the seed of its network and its timing.
 //
-// A run also depends on the libraries' random sources, which cannot be seeded from outside, and on the
-// order of goroutines that become runnable at the same virtual instant. A replay therefore has the same
-// faults at the same times but different packets, and some violations occur in only some replays.
+// A run also depends on the libraries' random sources, which cannot be seeded from outside, and on
+// the order of goroutines that become runnable at the same virtual instant. A replay therefore has
+// the same faults at the same times but different packets, and some violations occur in only some
+// replays.
 package search

@@ -147,8 +147,8 @@ func (p *Plan) drawSettings(rng *rand.Rand, dimensions []dimension) {
 	}
 }
 
-// isAffordable reports whether a simulation of the setup is cheap enough. Every node rebroadcasts every
-// write, so large clusters get fewer writes.
+// isAffordable reports whether a simulation of the setup is cheap enough. Every node rebroadcasts
+// every write, so large clusters get fewer writes.
 func (su *Setup) isAffordable() bool {
 	const (
 		maxDeliveryRate   = 100 // writes that all nodes together receive per second

@@ -26,7 +26,8 @@ type Finding struct {
 // comparisonChecks maps each baseline to its check.
 var comparisonChecks = map[Version]Check{Reference: checkBeatsReference, Released: checkBeatsRelease}
 
-// RandomPlanChecks returns the checks that apply to the random plans of a search with these baselines.
+// RandomPlanChecks returns the checks that apply to the random plans of a search with these
+// baselines.
 func RandomPlanChecks(baselines []Version) (checks []Check) {
 	for _, check := range Checks {
 		if !check.IsComparison() && check != checkActivity {
@@ -68,8 +69,9 @@ func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
 	return outcome, append(outcome.findings(plan), worse...)
 }
 
-// compare returns the metrics in which the subject is worse than a baseline. outcome is the subject's
-// run with the given seed. compare adds its own verdict to it, and the violations in any further runs.
+// compare returns the metrics in which the subject is worse than a baseline. outcome is the
+// subject's run with the given seed. compare adds its own verdict to it, and the violations in any
+// further runs.
 func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings []Finding) {
 	if !c.isFair() {
 		return nil
@@ -131,8 +133,8 @@ func (ps *pairSeries) at(index int) (pair, error) {
 	return ps.pairs[index], nil
 }
 
-// Reproduce runs a plan with a seed up to numRuns times, and returns a violation of the same kind as f if
-// one occurs. A comparison runs its usual series instead.
+// Reproduce runs a plan with a seed up to numRuns times, and returns a violation of the same kind
+// as f if one occurs. A comparison runs its usual series instead.
 func (e *Examiner) Reproduce(f Finding, plan Plan, seed uint64, numRuns int) (Finding, bool) {
 	f.Plan = plan
 	if baseline, isComparison := baselineOf(f.Check); isComparison {

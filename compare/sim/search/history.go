@@ -47,8 +47,9 @@ func (f *fault) affects(number int) bool { return f.number == number || f.number
 type history struct {
 	now func() time.Duration
 
-	// hasLastingConnections is set if packets travel on connections that outlive a network fault. TCP
-	// doubles its retransmission timeout, so the fault can last twice as long for those connections.
+	// hasLastingConnections is set if packets travel on connections that outlive a network fault.
+	// TCP doubles its retransmission timeout, so the fault can last twice as long for those
+	// connections.
 	hasLastingConnections bool
 
 	mu       sync.Mutex

@@ -51,8 +51,8 @@ type Measurement struct {
 	Value  float64
 	Margin float64 // a smaller difference does not matter
 
-	// Buys lists what a higher value can pay for. The metric is not compared with a run that is worse
-	// in one of these, because failing is fast and cheap.
+	// Buys lists what a higher value can pay for. The metric is not compared with a run that is
+	// worse in one of these, because failing is fast and cheap.
 	Buys []Metric
 }
 
@@ -120,7 +120,8 @@ func (s *simulation) measureMedian(metric Metric, seconds []float64) {
 	}
 }
 
-// measureHistory records the metrics that look back on the whole run, after the cluster has stopped.
+// measureHistory records the metrics that look back on the whole run, after the cluster has
+// stopped.
 func (s *simulation) measureHistory() {
 	for _, p := range s.processes {
 		s.outcome.NodeTime += p.App.stoppedAt - p.App.startedAt
@@ -156,8 +157,9 @@ func (s *simulation) measureRemovals() {
 	}
 }
 
-// measureConvergence records when the replicas were equal. The time counts from the last write, because
-// the steps end later with a library whose calls are slower, which would give it a head start.
+// measureConvergence records when the replicas were equal. The time counts from the last write,
+// because the steps end later with a library whose calls are slower, which would give it a head
+// start.
 func (s *simulation) measureConvergence(equalAt time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,9 +168,10 @@ func (s *simulation) measureConvergence(equalAt time.Duration) {
 	}
 }
 
-// measureWrites measures how writes spread between healthy nodes. It leaves out those that wait for a
-// periodic exchange, whose phase depends on how fast the cluster has formed. A write is either late or
-// counts for the median, which would otherwise jump to the deadline when half of them are late.
+// measureWrites measures how writes spread between healthy nodes. It leaves out those that wait for
+// a periodic exchange, whose phase depends on how fast the cluster has formed. A write is either
+// late or counts for the median, which would otherwise jump to the deadline when half of them are
+// late.
 func (s *simulation) measureWrites() {
 	const deadline = 30 * time.Second
 	var late share
@@ -195,9 +198,9 @@ func (s *simulation) measureWrites() {
 	s.measureMedian(metricSpread, seconds)
 }
 
-// measureLostWrites measures how many writes are missing from the user states when the cluster stops.
-// A run with crashes does not count. Steps wait for each other, so the duration of an earlier Leave
-// decides whether a crash hits a write before it has spread.
+// measureLostWrites measures how many writes are missing from the user states when the cluster
+// stops. A run with crashes does not count. Steps wait for each other, so the duration of an
+// earlier Leave decides whether a crash hits a write before it has spread.
 func (s *simulation) measureLostWrites() {
 	hasCrashed := func(p *process) bool { return p.App.stoppedAt < s.stopBeganAt && p.App.exit != exitLeave }
 	if !s.setup.hasState() || slices.ContainsFunc(s.processes, hasCrashed) {
@@ -272,8 +275,8 @@ func (s *simulation) measureCalls(kind callKind, isFaulty bool) {
 	}
 }
 
-// losesLastWrites reports whether no other process has got the writes that preceded the Leave of a single
-// node. Such a call has failed whatever it returns.
+// losesLastWrites reports whether no other process has got the writes that preceded the Leave of a
+// single node. Such a call has failed whatever it returns.
 func (s *simulation) losesLastWrites(c *call) bool {
 	return c.kind == callLeave && slices.ContainsFunc(c.lastWrites, func(w *write) bool { return !s.isHeldByPeer(w, never-1) })
 }

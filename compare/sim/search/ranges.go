@@ -1,6 +1,7 @@
 package search
 
-// This file compares the activity in a plan of the corpus with the ranges that were recorded for it.
+// This file compares the activity in a plan of the corpus with the ranges that were recorded for
+// it.
 
 import (
 	"fmt"
@@ -105,7 +106,8 @@ func (sa sample) numOutside(metric Metric, r Range) int {
 	return max(bySide[-1], bySide[1])
 }
 
-// runForActivity runs a plan once more, adds its violations to outcome, and returns the larger sample.
+// runForActivity runs a plan once more, adds its violations to outcome, and returns the larger
+// sample.
 func (e *Examiner) runForActivity(sa sample, plan Plan, seed uint64, outcome Outcome) sample {
 	run := e.runSubject(Job{Plan: plan, Seed: seed, MeasuresActivity: true})
 	outcome.addViolations(run)
@@ -115,9 +117,9 @@ func (e *Examiner) runForActivity(sa sample, plan Plan, seed uint64, outcome Out
 // ExamineActivity runs a plan a few times. It returns the violations in those runs, including the
 // figures that lie outside their ranges.
 //
-// A figure counts only if it lies on the same side of its range in 12 of at most 16 runs. If the library
-// behaves as it did when the range was recorded, the probability of that is at most about one in a
-// million.
+// A figure counts only if it lies on the same side of its range in 12 of at most 16 runs. If the
+// library behaves as it did when the range was recorded, the probability of that is at most about
+// one in a million.
 func (e *Examiner) ExamineActivity(plan Plan, seed uint64, ranges Ranges) []Finding {
 	const (
 		minRuns = 2
@@ -146,8 +148,8 @@ func (e *Examiner) ExamineActivity(plan Plan, seed uint64, ranges Ranges) []Find
 	return outcome.findings(plan)
 }
 
-// RecordActivity runs a plan many times, and returns its ranges and the violations in those runs. It
-// keeps the old ranges that still fit, so that a diff shows what has changed.
+// RecordActivity runs a plan many times, and returns its ranges and the violations in those runs.
+// It keeps the old ranges that still fit, so that a diff shows what has changed.
 func (e *Examiner) RecordActivity(plan Plan, seed uint64, old Ranges) (Ranges, []Finding) {
 	const (
 		numRuns   = 20

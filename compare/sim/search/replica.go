@@ -2,9 +2,9 @@ package search
 
 // This file defines the data of the applications, and records when each process had which write.
 //
-// A write has an ID, which is its index in simulation.writes, so the write with the higher ID replaces
-// the other. An lwwmap decides in the same way, because all clocks agree and two nodes never write a
-// key in the same millisecond.
+// A write has an ID, which is its index in simulation.writes, so the write with the higher ID
+// replaces the other. An lwwmap decides in the same way, because all clocks agree and two nodes
+// never write a key in the same millisecond.
 
 import (
 	"bytes"
@@ -60,8 +60,8 @@ func (s *simulation) writePeriodically(p *process, choice int) {
 		w.key = fmt.Sprint("shared/", choice%numKeys)
 	}
 	if su.Deletions {
-		// A map does not tell which deletion it has applied, so a key is deleted only once, and new keys
-		// keep coming.
+		// A map does not tell which deletion it has applied, so a key is deleted only once, and new
+		// keys keep coming.
 		w.key += fmt.Sprint("/", int(s.Net.Now()/keyLifetime))
 		s.locked(func() {
 			w.isDeletion = s.deletions[w.key] == nil && p.App.replica.held.latest(w.key) >= 0
@@ -120,8 +120,8 @@ type replica struct {
 
 	lastDirect int // the ID of the write that was added to direct last
 
-	// unannounced has the IDs of the writes that were new when they arrived from their origin, which the
-	// process did not list at that moment.
+	// unannounced has the IDs of the writes that were new when they arrived from their origin,
+	// which the process did not list at that moment.
 	unannounced map[int]bool
 }
 
@@ -280,7 +280,8 @@ func decode(msg []byte) (tag byte, id int) {
 	return head[0], id
 }
 
-// writeWithID returns a write, or nil if the ID comes from a corrupted message. The caller holds s.mu.
+// writeWithID returns a write, or nil if the ID comes from a corrupted message. The caller holds
+// s.mu.
 func (s *simulation) writeWithID(id int) *write {
 	if id >= len(s.writes) {
 		return nil

@@ -123,20 +123,21 @@ func (s *simulation) recover() bool {
 	return isHealed && equalAt() != never
 }
 
-// hasOnlySaturation reports whether saturated links have been the only fault. The member lists can then be
-// wrong only because of the transfers themselves, which is no excuse for those to fail.
+// hasOnlySaturation reports whether saturated links have been the only fault. The member lists can
+// then be wrong only because of the transfers themselves, which is no excuse for those to fail.
 func (s *simulation) hasOnlySaturation() bool {
 	return !s.history.hasFault(span{0, never}, func(f *fault) bool { return f.class != saturation && !f.isFirst })
 }
 
 // mayWait reports whether a wait that began at a time may continue. It may not if an unusual
-// configuration has made it very long, or if the run has become too expensive. The run then skips to its
-// last phase, and what it has waited for remains unchecked.
+// configuration has made it very long, or if the run has become too expensive. The run then skips
+// to its last phase, and what it has waited for remains unchecked.
 func (s *simulation) mayWait(began time.Duration) bool {
 	const (
 		maxWait = 30 * time.Minute
 
-		// The cost of a run is counted in packets. The limit corresponds to a few seconds of CPU time.
+		// The cost of a run is counted in packets. The limit corresponds to a few seconds of CPU
+		// time.
 		maxCost          = 300_000
 		bytesPerPacket   = 3000
 		packetsPerSecond = 5 // what the timers and the inspection of a node cost
@@ -209,8 +210,8 @@ type wrongLists struct {
 	ofSubjects   string // describes the entry that was seen at ofSubjectsAt
 }
 
-// awaitHealing waits until all member lists have been right for some time, or have had enough time to
-// become right. It returns how long they took, and whether they are right.
+// awaitHealing waits until all member lists have been right for some time, or have had enough time
+// to become right. It returns how long they took, and whether they are right.
 func (s *simulation) awaitHealing(stableFor time.Duration) (took time.Duration, isHealed bool) {
 	began := s.Net.Now()
 	var bound time.Duration
@@ -291,7 +292,8 @@ func (s *simulation) replaceNode() {
 	s.awaitHealing(5 * time.Second)
 }
 
-// stopCluster lets Setup.LostHosts hosts vanish, and stops all other processes at about the same time.
+// stopCluster lets Setup.LostHosts hosts vanish, and stops all other processes at about the same
+// time.
 func (s *simulation) stopCluster() {
 	s.advance(time.Second)
 	s.Logf("THE CLUSTER STOPS")

@@ -81,7 +81,8 @@ func compareFake(value func(Version) float64) []Finding {
 	return findings
 }
 
-// The worst case for a comparison is a metric that is either very low or very high, with both versions.
+// The worst case for a comparison is a metric that is either very low or very high, with both
+// versions.
 func TestComparisonIgnoresChance(t *testing.T) {
 	const numPlans = 20_000
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -188,7 +189,8 @@ func TestRunAppliesChecksAndMeasures(t *testing.T) {
 	}
 }
 
-// examineFakeActivity records ranges for one source of a figure, and checks another source against them.
+// examineFakeActivity records ranges for one source of a figure, and checks another source against
+// them.
 func examineFakeActivity(t *testing.T, recorded, examined func() float64) []Finding {
 	source := recorded
 	e := &Examiner{Run: func(Job) (Outcome, error) {

@@ -92,7 +92,8 @@ type Setup struct {
 	config         *memberlist.Config // the result of the preset, the host and configSettings
 }
 
-// Host is the name of a host profile of package cluster, or one of two transports without a profile.
+// Host is the name of a host profile of package cluster, or one of two transports without a
+// profile.
 type Host string
 
 const (

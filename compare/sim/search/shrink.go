@@ -9,8 +9,8 @@ import (
 )
 
 // Shrink returns the shortest plan that it finds for which fails returns true. It removes steps and
-// settings, and reduces the cluster and the groups that steps affect, until none of that is possible.
-// Because a replay is not exact, fails may need to run a plan more than once.
+// settings, and reduces the cluster and the groups that steps affect, until none of that is
+// possible. Because a replay is not exact, fails may need to run a plan more than once.
 func Shrink(p Plan, fails func(Plan) bool) Plan {
 	for isShorter := true; isShorter; {
 		isShorter = false

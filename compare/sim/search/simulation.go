@@ -65,8 +65,9 @@ type simulation struct {
 	stopBeganAt        time.Duration // when the whole cluster began to stop
 	isHealedAtStop     bool          // all member lists were right at that time
 
-	// mu protects the following fields, and those of the slots, calls, writes and applications. It is
-	// never held during a call to a library. Once the cluster has stopped, nothing changes anymore.
+	// mu protects the following fields, and those of the slots, calls, writes and applications. It
+	// is never held during a call to a library. Once the cluster has stopped, nothing changes
+	// anymore.
 	mu             sync.Mutex
 	slots          []*slot
 	processes      []*process // all that were ever started
@@ -157,7 +158,8 @@ func (s *simulation) locked(f func()) {
 	f()
 }
 
-// lock is a mutex that, unlike sync.Mutex, lets virtual time advance while a goroutine waits for it.
+// lock is a mutex that, unlike sync.Mutex, lets virtual time advance while a goroutine waits for
+// it.
 type lock chan struct{}
 
 // acquire takes the lock and returns the function that releases it.

@@ -64,7 +64,8 @@ func (s *simulation) blockStreams(st Step) {
 	s.disturb(st, s.Block(s.firstNumber(st), func(packet []byte) bool { return packet == nil }))
 }
 
-// blockLargePackets drops a node's datagrams of more than 1,000 bytes, like a link with a small MTU.
+// blockLargePackets drops a node's datagrams of more than 1,000 bytes, like a link with a small
+// MTU.
 func (s *simulation) blockLargePackets(st Step) {
 	s.disturb(st, s.Block(s.firstNumber(st), func(packet []byte) bool { return len(packet) > 1000 }))
 }

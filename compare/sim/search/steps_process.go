@@ -42,8 +42,8 @@ func (s *simulation) stopTogether(numbers []int, exit Exit) (stopped []*process)
 // restartGroup stops the affected nodes together, and starts them again after Step.For.
 func (s *simulation) restartGroup(st Step) { s.restart(s.numbers(st), st) }
 
-// restartRolling restarts all nodes in groups of Step.Count, as a deployment does. It waits for each
-// group to join, and stops after a dozen groups.
+// restartRolling restarts all nodes in groups of Step.Count, as a deployment does. It waits for
+// each group to join, and stops after a dozen groups.
 func (s *simulation) restartRolling(st Step) {
 	const maxGroups = 12
 	groupSize := min(max(st.Count, 1), s.setup.Nodes-1)

@@ -1,13 +1,14 @@
-// Command search looks for violations of the library's guarantees in random plans. See package search.
+// Command search looks for violations of the library's guarantees in random plans. See package
+// search.
 //
 //	go run ./sim/cmd/search -n 1000
 //	go run ./sim/cmd/search -n 0 -corpus sim/search/corpus.txt
 //	go run ./sim/cmd/search -plan 'Nodes=3 MessageInterval=50ms; outage For=2.5s' -log /tmp/search.log
 //
-// The first form examines the plans of consecutive seeds, shrinks those that fail, and prints how often
-// each check could have failed. The second form examines the plans of a corpus, and compares their
-// activity with the ranges in the file of the same name that ends in .ranges. The third form replays a
-// plan, and prints its verdicts and metrics.
+// The first form examines the plans of consecutive seeds, shrinks those that fail, and prints how
+// often each check could have failed. The second form examines the plans of a corpus, and compares
+// their activity with the ranges in the file of the same name that ends in .ranges. The third form
+// replays a plan, and prints its verdicts and metrics.
 //
 // The exit status is 1 if a check is violated, or if a check could have failed in too few plans.
 package main

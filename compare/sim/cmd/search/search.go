@@ -161,9 +161,9 @@ func (s *searcher) report(e *search.Examiner, t task, findings []search.Finding)
 	fmt.Print(&text)
 }
 
-// recurs reports whether a finding is more than a rare accident. Gossip is random, so a time bound holds
-// only with high probability. A violation that occurs in one run of ten is confirmed with a probability of
-// 2 %, and one that occurs in every other run with a probability of 67 %.
+// recurs reports whether a finding is more than a rare accident. Gossip is random, so a time bound
+// holds only with high probability. A violation that occurs in one run of ten is confirmed with a
+// probability of 2 %, and one that occurs in every other run with a probability of 67 %.
 func recurs(e *search.Examiner, f search.Finding, seed uint64) bool {
 	const (
 		numRecurrences = 3

@@ -84,8 +84,9 @@ func (su *summary) tables(checks []search.Check) string {
 	)
 }
 
-// checkShares returns an error if the plans have lost their aim. Every check should be able to fail in a
-// tenth of the plans. The error needs half of that and enough plans, so that it is not due to chance.
+// checkShares returns an error if the plans have lost their aim. Every check should be able to fail
+// in a tenth of the plans. The error needs half of that and enough plans, so that it is not due to
+// chance.
 func (su *summary) checkShares(checks []search.Check) error {
 	const (
 		minShare = 0.05
