@@ -192,6 +192,14 @@ func (n *Network) Traffic() Traffic {
 	return sum
 }
 
+// NumEvents returns the number of events so far, such as arrivals of packets and segments. It is a
+// measure of the simulation's cost.
+func (n *Network) NumEvents() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return int(n.events.queued)
+}
+
 // After calls f once after d, on the network's goroutine. f must not block.
 func (n *Network) After(d time.Duration, f func()) {
 	n.mu.Lock()

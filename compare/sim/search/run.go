@@ -136,14 +136,12 @@ func (s *simulation) mayWait(began time.Duration) bool {
 	const (
 		maxWait = 30 * time.Minute
 
-		// The cost of a run is counted in packets. The limit corresponds to a few seconds of CPU
-		// time.
-		maxCost          = 300_000
-		bytesPerPacket   = 3000
-		packetsPerSecond = 5 // what the timers and the inspection of a node cost
+		// The cost of a run is counted in events of the network. The limit corresponds to a few
+		// seconds of CPU time.
+		maxCost           = 1_000_000
+		costPerNodeSecond = 30 // for the timers and the inspection of a node
 	)
-	traffic := s.Net.Traffic()
-	cost := traffic.Packets + traffic.Streams + traffic.StreamBytes/bytesPerPacket + packetsPerSecond*s.numNodeSeconds
+	cost := s.Net.NumEvents() + costPerNodeSecond*s.numNodeSeconds
 	if cost > maxCost || s.Net.Now() > began+maxWait {
 		s.outcome.IsCutShort = true
 	}
