@@ -122,7 +122,7 @@ func (s *story) runCommand(words []string) {
 	case "resume":
 		delete(s.stalled, s.cores[args[0]])
 	case "leave":
-		s.cores[args[0]].leaver.leave(s.now)
+		s.cores[args[0]].leaver.leave(s.now, time.Second)
 		s.runEffects(s.cores[args[0]])
 	case "drop": // "drop a>b" drops the next packet from a to b
 		s.numToDrop[args[0]] = 1

@@ -40,7 +40,9 @@ func (a *selfAnnouncer) bootstrap(ip net.IP, port uint16, meta []byte) {
 		a.log.write(nodeNameEmpty)
 	}
 	eventSeq := a.engine.step(func(c *core, now instant) {
-		c.setUsesConnections(a.outbound.gate.usesConnections.Load())
+		if a.outbound.gate.usesConnections.Load() {
+			c.assumeConnections()
+		}
 		c.bootstrap(now, self)
 		a.initialAddr = addrPortOf(ip, port)
 		a.engine.self.Store(c.queries().local().node) // must be set before started is closed

@@ -21,6 +21,7 @@ type dialGate struct {
 	enqueue func(Address, queuedPacket)              // passes a packet to its send queue
 	check   func(to Address, report func(err error)) // streamManager.runDialCheck
 
+	sawPacket       bool        // a packet has arrived; used only by the packet reader
 	sawUDP          bool        // a packet came from a UDP address; used only by the packet reader
 	sawConnection   bool        // a packet came from another address; used only by the packet reader
 	usesConnections atomic.Bool // packets are taken to travel over connections; see noteSource
@@ -58,11 +59,13 @@ func (g *dialGate) noteSource(from net.Addr) {
 	if g.sawUDP {
 		return
 	}
+	isFirst := !g.sawPacket
+	g.sawPacket = true
 	if from != nil {
 		g.sawUDP = strings.HasPrefix(from.Network(), "udp")
 		g.sawConnection = !g.sawUDP
 	}
-	if uses := g.sawConnection; uses != g.usesConnections.Load() {
+	if uses := g.sawConnection; isFirst || uses != g.usesConnections.Load() {
 		g.usesConnections.Store(uses)
 		g.engine.step(func(c *core, _ instant) { c.setUsesConnections(uses) })
 	}

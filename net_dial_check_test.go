@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -320,4 +321,22 @@ func TestDialCheckPassesOnlyIfPacketsWouldNotBlock(t *testing.T) {
 	require.False(t, gate.passes(dialFirst, time.Second, os.ErrPermission))
 	require.False(t, gate.passes(dialFirst, 0, os.ErrDeadlineExceeded))
 	require.False(t, gate.passes(dialFirst, 0, syscall.EHOSTUNREACH))
+}
+
+// Behind NAT, a custom transport may receive only the acks that go to the source of a ping, so a
+// leave must ask for such an ack even if no packet has arrived yet.
+func TestDialCheckAssumptionDoesNotRedirectAcks(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("m", routeByAddress)
+		p := c.addFakePeer("p", nil)
+		p.servePushPulls(func(s receivedPushPull) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) })
+		_, err := m.Join([]string{p.transport.addr.String()})
+		require.NoError(t, err)
+		require.NoError(t, m.Leave(5*time.Second))
+		require.True(t, slices.ContainsFunc(p.received(pingMsg), func(msg receivedMessage) bool {
+			var probe ping
+			return probe.decode(msg.body) == nil && len(probe.SourceAddr) == 0
+		}))
+	})
 }

@@ -28,6 +28,7 @@ type peerPolicy struct {
 	callbackLatency time.Duration    // time that peers are assumed to spend in callbacks per ack
 
 	usesConnections    bool    // the transport is a custom one that sends packets over connections
+	isTransportKnown   bool    // usesConnections is based on a received packet
 	hostLossDeadline   instant // when the last sign of a vanished host expires
 	dialSucceededAt    instant // when a dial check last succeeded
 	dialCheckAckedAt   instant // when a member last acked the ping of a dial check
@@ -125,13 +126,20 @@ func (pp *peerPolicy) transportProgressed(since instant) bool {
 
 // Vanished hosts.
 
+// assumeConnections treats the transport as built on connections until its kind is known.
+func (pp *peerPolicy) assumeConnections() { pp.usesConnections = true }
+
 // setUsesConnections records whether the transport sends packets over connections.
-func (pp *peerPolicy) setUsesConnections(uses bool) { pp.usesConnections = uses }
+func (pp *peerPolicy) setUsesConnections(uses bool) {
+	pp.usesConnections = uses
+	pp.isTransportKnown = true
+}
 
 // needsReplyAddress reports whether every ping must name the address for its ack. The source of a
 // connection is an ephemeral port, and behind a firewall, an ack to that port blocks the peer's
-// transport like a packet to a vanished host.
-func (pp *peerPolicy) needsReplyAddress() bool { return pp.usesConnections }
+// transport like a packet to a vanished host. An assumption is not enough, because behind NAT, the
+// first datagram may arrive only as an ack to the source.
+func (pp *peerPolicy) needsReplyAddress() bool { return pp.usesConnections && pp.isTransportKnown }
 
 // isRetryFree reports whether the pings of a probe's retry are exempt from the overload budget. On
 // connections, those of a round are not. When ckit's sender is behind, every round fails, and three

@@ -39,7 +39,7 @@ func TestDigestTracksEveryChange(t *testing.T) {
 		}
 		require.Equal(t, c.digestFromRecords(), c.table.digest, "step %d", step)
 	}
-	c.leaver.leave(c.now)
+	c.leaver.leave(c.now, time.Second)
 	require.Equal(t, c.digestFromRecords(), c.table.digest)
 	require.Equal(t, c.table.digest, c.antiEntropy.viewDigest(), "a node that has left still reports its digest")
 }

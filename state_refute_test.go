@@ -128,7 +128,7 @@ func TestAliveAboutSelfLogsQuotedMetadata(t *testing.T) {
 
 func TestAliveAboutSelfIsIgnoredAfterLeave(t *testing.T) {
 	c := newTestCore(t)
-	c.leaver.leave(c.now)
+	c.leaver.leave(c.now, time.Second)
 	c.discardOutput()
 	c.receiveAlive("me", 9)
 	c.receiveAlive("me", 9, withPort(1))
@@ -290,7 +290,7 @@ func TestIncarnationWindowLimitsRefutations(t *testing.T) {
 			requireLen(t, c.takeLogs(slog.LevelWarn), 1, desc)
 			receive(c, incarnation)
 			require.Empty(t, c.takeBroadcasts(), desc)
-			c.leaver.leave(c.now)
+			c.leaver.leave(c.now, time.Second)
 			receive(c, incarnation)
 			c.announceSelf(c.now, addrOfTestNode("me"), 7946, nil, fromMessage, nil)
 			require.Equal(t, "alive@2", c.view("me"), "%s, while the node is leaving", desc)

@@ -338,6 +338,21 @@ func TestNameConflictIgnoresImmediateLeaveOfDistantDuplicate(t *testing.T) {
 	})
 }
 
+// The new process has seen the old one as the name's owner, and checks that address when it leaves.
+func TestNameConflictThatHasEndedDoesNotFailShortLeave(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.grow(3)
+		successor := c.addNode("successor", routeByAddress, func(cfg *memberlist.Config) { cfg.Name = "n3" })
+		joinNode(t, successor, nodes[0])
+		time.Sleep(5 * time.Second)
+		require.NoError(t, nodes[2].Close())
+		time.Sleep(5 * time.Minute)
+		require.Equal(t, successor.LocalNode().Address(), nodes[0].Member("n3").Address())
+		require.NoError(t, successor.Leave(250*time.Millisecond))
+		require.True(t, seesState(nodes[0], "n3", memberlist.StateLeft))
+	})
+}
+
 // If a second node with a member's name leaves, no application is notified that the member has left
 // or changed. The member's own leave is still accepted promptly.
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
