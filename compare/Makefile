@@ -49,7 +49,7 @@ search: ## look for violations of the guarantees in N=1000 random plans from see
 # A run also depends on chance, so only a violation that recurs is a failure. The comparisons with other
 # versions and new seeds are left to the nightly run.
 search-ci: ## examine the corpus and a fixed series of plans, and stop at the first failure; takes 150 s of CPU time
-	$(GO) run ./sim/cmd/search -corpus $(CORPUS) -n 350 -against none -recur -failfast -shrink 0 $(FLAGS)
+	$(GO) run ./sim/cmd/search -corpus $(CORPUS) -n 400 -against none -recur -failfast -shrink 0 $(FLAGS)
 
 search-record: ## update the ranges of the corpus after an intended change of behavior; takes 4 minutes of CPU time
 	$(GO) run ./sim/cmd/search -corpus $(CORPUS) -n 0 -record -recur $(FLAGS)

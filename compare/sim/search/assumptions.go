@@ -48,10 +48,15 @@ func (su *Setup) hasOrdinaryConfig() bool {
 // packets.
 func (su *Setup) isLossless() bool { return su.isOrdinary() && su.Loss == 0 && !su.Disorder }
 
-// hasSlowTransport reports whether the transport cannot send ten packets per second. ckit waits for
-// the response to each packet before it sends the next.
+// hasSlowTransport reports whether the transport cannot send ten packets per second, or cannot keep up
+// with the gossip rounds of an application that keeps writing. ckit waits for the response to each
+// packet before it sends the next.
 func (su *Setup) hasSlowTransport() bool {
-	return su.Host == hostCkit && su.RoundTrip > 100*time.Millisecond
+	if su.Host != hostCkit {
+		return false
+	}
+	lagsBehindGossip := su.WriteInterval > 0 && su.RoundTrip*time.Duration(su.config.GossipNodes) > su.config.GossipInterval
+	return su.RoundTrip > 100*time.Millisecond || lagsBehindGossip
 }
 
 // roundTrip returns R, the longest time from a ping to its ack.
