@@ -73,8 +73,9 @@ var sections = []section{
 		text: "[The search](../../CONTRIBUTING.md#the-search) checks [the guarantees](guarantees.md) in random " +
 			"plans, each of which combines a cluster of 2 to 64 nodes, a network, an application and a few " +
 			"faults. It also runs each plan with v0.7.0 and with commit c86596fa of this library, and reports " +
-			"a result that is several times worse, unless it is a [known cost](../../compare/sim/search/costs.md). The complete " +
-			"results show how often each check applied.",
+			"a result that is several times worse, unless it is a " +
+			"[known cost](../../compare/sim/search/costs.md). The complete results show for each check in how " +
+			"many plans it could have failed.",
 		file:   "search.txt",
 		header: []string{"This library"},
 		cells:  []int{1},
