@@ -148,6 +148,44 @@ func TestHandoverOfSingleCopyPromotesStandbyWithoutNewOffer(t *testing.T) {
 	}
 }
 
+// lateWriteConn delays each write, and counts the writes that then fail.
+type lateWriteConn struct {
+	net.Conn
+	numFailed *atomic.Int32
+}
+
+func (c lateWriteConn) Write(b []byte) (int, error) {
+	time.Sleep(20 * time.Millisecond)
+	n, err := c.Conn.Write(b)
+	if err != nil {
+		c.numFailed.Add(1)
+	}
+	return n, err
+}
+
+// hashicorp/memberlist logs an error for a stream that ends before its request.
+func TestHandoverOfSingleCopyDoesNotAbandonOffers(t *testing.T) {
+	for slow := range 3 {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var numReceived, numFailed atomic.Int32
+			slowAddr := c.grow(3, countMessages(&numReceived, 0))[slow].LocalNode().Address()
+			delegate, queue := queueWithCopies(1)
+			m := c.grow(1, delegate, wrapDialedConns(func(conn net.Conn) net.Conn {
+				if conn.RemoteAddr().String() == slowAddr {
+					return lateWriteConn{conn, &numFailed}
+				}
+				return conn
+			}))[3]
+			time.Sleep(10*time.Second + 10*time.Millisecond)
+			queueNumbered(queue, 1, 100)
+			require.NoError(t, m.Close())
+			time.Sleep(time.Second)
+			require.EqualValues(t, 1, numReceived.Load())
+			require.Zero(t, numFailed.Load())
+		})
+	}
+}
+
 func TestHandoverDeliversPacketsOnceDespiteLoss(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var numReceived atomic.Int32
