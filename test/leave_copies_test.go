@@ -122,6 +122,9 @@ func TestHandoverSendsSingleCopyToFormerMembers(t *testing.T) {
 		c.network.Partition([]string{"n5"})
 		waitUntil(t, 10*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 1 })
 		time.Sleep(10 * time.Millisecond)
+		// Without latency, the peers could return at the instant of the transfer. A former member that
+		// returns is contacted again in its new role, which may repeat the message.
+		c.network.SetLatency(time.Millisecond, 0)
 		c.network.Heal()
 		queueNumbered(queue, 1, 100)
 		require.NoError(t, m.Close())
