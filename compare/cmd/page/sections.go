@@ -75,10 +75,10 @@ var sections = []section{
 			"faults. It also runs each plan with v0.7.0 and with commit c86596fa of this library, and reports " +
 			"a result that is several times worse, unless it is a " +
 			"[known cost](../../compare/sim/search/costs.md). The complete results show for each check in how " +
-			"many plans it could have failed. The seeds had never been run before. Both violations in this record " +
-			"come from checks that applied outside their assumptions, and do not occur with the present checks. Six of the " +
-			"worse results are listed costs compared with c86596fa. The other ten are compared with v0.7.0 only, and " +
-			"have not been analyzed.",
+			"many plans it could have failed. The seeds of this record had not been run before. Both violations " +
+			"come from checks that applied outside their assumptions, and do not occur with the present checks. Six " +
+			"plans were worse than with c86596fa: five show listed costs of `Leave`, and one a longer `Join` over a " +
+			"saturated link. Nine were worse only than with v0.7.0, and have not been analyzed.",
 		file:   "search.txt",
 		header: []string{"This library"},
 		cells:  []int{1},
