@@ -22,7 +22,8 @@ var (
 
 // pages returns the paths of the Markdown pages.
 func pages() []string {
-	return slices.Concat(glob("*.md"), glob("docs/*.md"), glob("docs/reference/*.md"), glob("compare/*.md"))
+	return slices.Concat(glob("*.md"), glob("docs/*.md"), glob("docs/reference/*.md"), glob("compare/*.md"),
+		glob("compare/sim/search/*.md"))
 }
 
 // fragments returns the link targets in a page: its anchors, and its headings as GitHub names them.
