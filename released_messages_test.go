@@ -2,7 +2,7 @@ package memberlist
 
 // This file replays the handover and reconciliation messages that two nodes of 00e29814, named
 // "initiator" and "responder", exchanged without compression or encryption. Nodes of c86596fa
-// exchange the same messages.
+// and e6e92339 exchange the same messages.
 
 import (
 	"bytes"

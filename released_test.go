@@ -1,7 +1,8 @@
 package memberlist
 
 // This file checks compatibility with released versions, using the files and the lists of fields,
-// metrics and log lines in testdata/released.
+// metrics and log lines in testdata/released. A release does not need a list if the list of a later
+// release includes all of its lines.
 
 import (
 	"context"
@@ -80,10 +81,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "38488e6/status-fields", found)
-		requireReleased(t, "bb37cbd/status-fields", found)
-		requireReleased(t, "00e29814/status-fields", found)
-		requireReleased(t, "c86596fa/status-fields", found)
+		requireReleased(t, "e6e92339/status-fields", found)
 	})
 }
 
@@ -103,10 +101,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "38488e6/metrics", found)
-		requireReleased(t, "bb37cbd/metrics", found)
-		requireReleased(t, "00e29814/metrics", found)
-		requireReleased(t, "c86596fa/metrics", found)
+		requireReleased(t, "e6e92339/metrics", found)
 	})
 }
 
@@ -125,10 +120,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "a91eba3/log-lines", found)
-	requireReleased(t, "bb37cbd/log-lines", found)
-	requireReleased(t, "00e29814/log-lines", found)
-	requireReleased(t, "c86596fa/log-lines", found)
+	requireReleased(t, "e6e92339/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
@@ -148,6 +140,7 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 		"bb37cbd":  {"127.0.0.1:1": "writer"},
 		"00e29814": {"127.0.0.1:1": "writer"},
 		"c86596fa": {"127.0.0.1:1": "writer"},
+		"e6e92339": {"127.0.0.1:1": "writer"},
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
@@ -187,6 +180,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 		"bb37cbd/peers.journal":  "writer",
 		"00e29814/peers.journal": "writer",
 		"c86596fa/peers.journal": "writer",
+		"e6e92339/peers.journal": "writer",
 	} {
 		t.Run(sample, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "peers")
@@ -195,7 +189,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			require.NoError(t, err)
 			inBubble(t, func(t *testing.T) {
 				// The restart is later than the time at which the file was written.
-				restartAt := time.Date(2026, 12, 29, 6, 0, 0, 0, time.UTC)
+				restartAt := time.Date(2026, 12, 30, 0, 0, 0, 0, time.UTC)
 				time.Sleep(time.Until(restartAt))
 				c := newTestCluster(t)
 				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })

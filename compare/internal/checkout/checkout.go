@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// LatestRelease is the baseline: the newest commit that applications are known to use.
-const LatestRelease = "c86596fa564ca2aba747612fac488127bf778fd6"
+// LatestRelease is the baseline: the newest commit that has been released.
+const LatestRelease = "e6e9233970793cb0e7a1c25b28fb720bb536cd74"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

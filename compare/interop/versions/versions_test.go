@@ -27,18 +27,24 @@ const (
 	fork        = "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7"
 	repository  = "../../.."
 
-	// Released commits of this library.
-	earlyRelease  = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
-	middleRelease = "bb37cbdf8a94704de9f1ce20b093bd1b12ddddec" // the last one without the handover
-	lateRelease   = "00e29814ed3d64ffa506eb14a488a97be5e7aecc" // the first one with the handover
-	lastRelease   = checkout.LatestRelease
+	earlyRelease = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
+	lastRelease  = checkout.LatestRelease
 )
+
+// releases holds released commits of this library.
+var releases = []string{
+	earlyRelease,
+	"bb37cbdf8a94704de9f1ce20b093bd1b12ddddec", // the last one without the handover
+	"00e29814ed3d64ffa506eb14a488a97be5e7aecc", // the first one with the handover
+	"c86596fa564ca2aba747612fac488127bf778fd6",
+	lastRelease,
+}
 
 // TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates, broadcasts,
 // crashes, restarts and leaves, with and without encryption. In each step every version acts once,
 // and all other nodes must observe the result.
 func TestAllVersionsFormOneCluster(t *testing.T) {
-	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", earlyRelease, middleRelease, lateRelease, lastRelease, ours}, "plain.go")
+	runLifecycle(t, slices.Concat([]string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0"}, releases, []string{ours}), "plain.go")
 }
 
 // TestReleasedVersionPassesInteropTests runs the mixed-cluster tests of package interop with
@@ -113,7 +119,7 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 			root, err := filepath.Abs(repository)
 			require.NoError(t, err)
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+root)
-		case version == earlyRelease, version == middleRelease, version == lastRelease:
+		case slices.Contains(releases, version):
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+releasedSource(t, version))
 		case version == fork:
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+fork)
