@@ -5,6 +5,7 @@ package cluster_test
 import (
 	"bytes"
 	"compress/gzip"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -12,7 +13,11 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,8 +27,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func save(m *lwwmap.Map[string], path string) error {
-	file, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
+type mapFile struct {
+	path string
+	mu   sync.Mutex // serializes saves, so that an older state cannot overwrite a newer one
+}
+
+func (f *mapFile) save(m *lwwmap.Map[string]) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	file, err := os.OpenFile(f.path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -34,11 +46,11 @@ func save(m *lwwmap.Map[string], path string) error {
 	if err != nil {
 		return err
 	}
-	return os.Rename(file.Name(), path)
+	return os.Rename(file.Name(), f.path)
 }
 
-func load(m *lwwmap.Map[string], path string) error {
-	file, err := os.Open(path)
+func (f *mapFile) load(m *lwwmap.Map[string]) error {
+	file, err := os.Open(f.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the first start
 	}
@@ -48,11 +60,11 @@ func load(m *lwwmap.Map[string], path string) error {
 	defer file.Close()
 	compressed, err := gzip.NewReader(file)
 	if err != nil {
-		return fmt.Errorf("cannot load %s: %w", path, err)
+		return fmt.Errorf("cannot load %s: %w", f.path, err)
 	}
 	state, err := io.ReadAll(compressed)
 	if err != nil {
-		return fmt.Errorf("cannot load %s: %w", path, err)
+		return fmt.Errorf("cannot load %s: %w", f.path, err)
 	}
 	m.Merge(state)
 	return nil
@@ -77,11 +89,9 @@ func sweep(list *memberlist.Memberlist, m *lwwmap.Map[string], own map[string]st
 	return err
 }
 
-func withDirectMessages(b *memberlist.Broadcaster, node string, handle func(msg []byte)) *lwwmap.Map[string] {
-	m := lwwmap.New(lwwmap.Options[string]{
-		Node:   node,
-		Spread: func(key string, msg []byte) error { return b.Broadcast(key, append([]byte{'m'}, msg...)) },
-	})
+func withDirectMessages(b *memberlist.Broadcaster, o lwwmap.Options[string], handle func([]byte)) *lwwmap.Map[string] {
+	o.Spread = func(key string, msg []byte) error { return b.Broadcast(key, append([]byte{'m'}, msg...)) }
+	m := lwwmap.New(o)
 	b.Receive = func(msg []byte) (key string, isNew bool) {
 		if change, ok := bytes.CutPrefix(msg, []byte{'m'}); ok {
 			return m.Receive(change)
@@ -104,33 +114,107 @@ func TestGuideShowsTheTestedFunctions(t *testing.T) {
 	require.NoError(t, err)
 	guide, err := os.ReadFile("../../docs/data.md")
 	require.NoError(t, err)
-	functions := regexp.MustCompile(`(?ms)^func (save|load|sweep|withDirectMessages|sendDirect)\(.*?^}`)
+	functions := regexp.MustCompile(`(?ms)^(type mapFile|func (\(f \*mapFile\)|sweep|withDirectMessages|sendDirect)).*?^}`)
 	require.Equal(t, functions.FindAllString(string(source), -1), functions.FindAllString(string(guide), -1))
 }
 
 func TestGuideLoadsOnlyIntactFile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "colors")
+	file := &mapFile{path: filepath.Join(t.TempDir(), "colors")}
 	saved := lwwmap.New(lwwmap.Options[string]{})
 	loaded := lwwmap.New(lwwmap.Options[string]{})
-	require.NoError(t, load(loaded, path))
+	require.NoError(t, file.load(loaded))
 	require.NoError(t, saved.Set("sky", "blue"))
-	require.NoError(t, save(saved, path))
-	intact, err := os.ReadFile(path)
+	require.NoError(t, file.save(saved))
+	intact, err := os.ReadFile(file.path)
 	require.NoError(t, err)
 	for length := range intact {
-		require.NoError(t, os.WriteFile(path, intact[:length], 0o600))
-		require.Error(t, load(loaded, path))
+		require.NoError(t, os.WriteFile(file.path, intact[:length], 0o600))
+		require.Error(t, file.load(loaded))
 		require.Zero(t, loaded.Len())
 	}
 	require.NoError(t, saved.Delete("sea"))
-	require.NoError(t, save(saved, path))
-	require.NoError(t, load(loaded, path))
+	require.NoError(t, file.save(saved))
+	require.NoError(t, file.load(loaded))
 	require.Equal(t, saved.State(), loaded.State())
+}
+
+func TestGuideSaveReplacesFileOfKilledSave(t *testing.T) {
+	dir, afterKill := t.TempDir(), t.TempDir()
+	// State reads the clock while the temporary file is open, so a copy of the directory at that
+	// moment shows what a kill would leave behind.
+	var kill func()
+	m := lwwmap.New(lwwmap.Options[string]{Now: func() time.Time {
+		if kill != nil {
+			kill()
+			kill = nil
+		}
+		return time.Now()
+	}})
+	require.NoError(t, m.Set("sky", "blue"))
+	file := &mapFile{path: filepath.Join(dir, "colors")}
+	require.NoError(t, file.save(m))
+	kill = func() { require.NoError(t, os.CopyFS(afterKill, os.DirFS(dir))) }
+	require.NoError(t, file.save(m))
+	require.Len(t, fileNames(t, afterKill), 2, "the previous save and the temporary file")
+
+	file = &mapFile{path: filepath.Join(afterKill, "colors")}
+	restarted := lwwmap.New(lwwmap.Options[string]{})
+	require.NoError(t, file.load(restarted))
+	require.Equal(t, 1, restarted.Len())
+	require.NoError(t, file.save(restarted))
+	require.Equal(t, []string{"colors"}, fileNames(t, afterKill))
+}
+
+func fileNames(t *testing.T, dir string) []string {
+	names, err := fs.Glob(os.DirFS(dir), "*")
+	require.NoError(t, err)
+	return names
+}
+
+// The periodic save has a large state to compress, so the last save, whose state is small, would
+// finish first if it did not wait.
+func TestGuideLastSaveIsNotOverwritten(t *testing.T) {
+	dir := t.TempDir()
+	file := &mapFile{path: filepath.Join(dir, "colors")}
+	options := lwwmap.Options[string]{
+		Encode: func(value string) ([]byte, error) { return []byte(value), nil },
+		Decode: func(data []byte) (string, error) { return string(data), nil },
+	}
+	m := lwwmap.New(options)
+	const numKeys = 32
+	for i := range numKeys {
+		value := make([]byte, 60_000)
+		rand.Read(value)
+		require.NoError(t, m.Set(strconv.Itoa(i), string(value)))
+	}
+	periodic := make(chan error, 1)
+	go func() { periodic <- file.save(m) }()
+	for len(periodic) == 0 && !hasFileWithData(t, dir) {
+		runtime.Gosched()
+	}
+
+	for i := range numKeys {
+		require.NoError(t, m.Delete(strconv.Itoa(i)))
+	}
+	require.NoError(t, file.save(m))
+	require.NoError(t, <-periodic)
+
+	loaded := lwwmap.New(options)
+	require.NoError(t, file.load(loaded))
+	require.Zero(t, loaded.Len(), "the deleted entries are back")
+}
+
+func hasFileWithData(t *testing.T, dir string) bool {
+	return slices.ContainsFunc(fileNames(t, dir), func(name string) bool {
+		info, err := os.Stat(filepath.Join(dir, name))
+		return err == nil && info.Size() > 0
+	})
 }
 
 func TestGuideLoadsFileOfReleasedVersion(t *testing.T) {
 	m := lwwmap.New(lwwmap.Options[string]{})
-	require.NoError(t, load(m, "../testdata/released/00e29814/saved.gz"))
+	file := &mapFile{path: "../testdata/released/00e29814/saved.gz"}
+	require.NoError(t, file.load(m))
 	require.Equal(t, 521, m.Len())
 	value, _ := m.Get("during-stop")
 	require.Equal(t, "v", value)
@@ -165,7 +249,8 @@ func TestGuideSeparatesMapFromDirectMessages(t *testing.T) {
 		c := startReconciling(t, 3, func(config *memberlist.Config) {
 			b := new(memberlist.Broadcaster)
 			name := config.Name
-			maps[name] = withDirectMessages(b, name, func(msg []byte) { handled <- name + " got " + string(msg) })
+			options := lwwmap.Options[string]{Node: name}
+			maps[name] = withDirectMessages(b, options, func(msg []byte) { handled <- name + " got " + string(msg) })
 			b.Reconcile = nil // the change must arrive as a broadcast
 			config.Delegate = b
 			config.PushPullInterval = 0
