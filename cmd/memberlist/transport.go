@@ -63,7 +63,7 @@ func (c *command) withTransport(o memberlist.PeekOptions) (memberlist.PeekOption
 	case c.transport == transportAlertmanager && o.TLS == nil:
 		return o, errors.New("-transport alertmanager requires -tls-ca; for an Alertmanager without TLS, omit -transport")
 	}
-	d := &streamDialer{transport: c.transport, dialTCP: o.Dial, tls: o.TLS, hasLabel: o.Label != "", dskitAddrs: &c.dskitAddrs}
+	d := &streamDialer{transport: c.transport, dialTCP: o.Dial, tls: o.TLS, hasLabel: o.Label != "", checkedAddrs: &c.checkedAddrs}
 	o.TLS = nil
 	o.Dial = d.dial
 	return o, nil
@@ -71,18 +71,18 @@ func (c *command) withTransport(o memberlist.PeekOptions) (memberlist.PeekOption
 
 // streamDialer opens streams on an application's transport.
 type streamDialer struct {
-	transport  transportName
-	dialTCP    dialer
-	tls        *tls.Config // nil without TLS
-	hasLabel   bool
-	dskitAddrs *sync.Map // the addresses that have passed checkDskit, as keys
+	transport    transportName
+	dialTCP      dialer
+	tls          *tls.Config // nil without TLS
+	hasLabel     bool
+	checkedAddrs *sync.Map // the addresses that turned out not to be Alertmanager, as keys
 }
 
 // dial returns a connection that carries a memberlist stream to the node at addr.
 func (d *streamDialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	switch d.transport {
 	case transportCkit:
-		return d.connect(ctx, addr, func(conn net.Conn) (net.Conn, error) { return openCkitStream(ctx, conn, addr) })
+		return d.dialCkit(ctx, addr)
 	case transportAlertmanager:
 		return d.connect(ctx, addr, sendPreface(alertmanagerPreface))
 	}
@@ -110,7 +110,7 @@ func sendPreface(preface string) streamSetup {
 // ping or, if it has a label, closes the stream.
 func (d *streamDialer) checkDskit(ctx context.Context, addr string) error {
 	const emptyPing = string(pingType) + "\x80"
-	if _, isChecked := d.dskitAddrs.Load(addr); isChecked || d.tls == nil {
+	if _, isChecked := d.checkedAddrs.Load(addr); isChecked || d.tls == nil {
 		return nil
 	}
 	conn, err := d.connect(ctx, addr, func(conn net.Conn) (net.Conn, error) {
@@ -127,7 +127,7 @@ func (d *streamDialer) checkDskit(ctx context.Context, addr string) error {
 		return err
 	}
 	_ = conn.Close()
-	d.dskitAddrs.Store(addr, true)
+	d.checkedAddrs.Store(addr, true)
 	return nil
 }
 

@@ -1,16 +1,35 @@
 package main
 
-// This file tests the chunks of ckit's streams.
+// This file tests the chunks of ckit's streams, and the check that precedes them.
 
 import (
 	"bytes"
 	"io"
+	"net"
 	"strings"
 	"testing"
 	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
 )
+
+func TestCheckWebServerAcceptsOnlyHTTPOrClose(t *testing.T) {
+	for response, want := range map[string]error{
+		"HTTP/1.1 400 Bad Request\r\n\r\n": nil,
+		"":                                 nil, // the server speaks only HTTP/2
+		"SSH-2.0-x\r\n":                    errNotCkit,
+		"no":                               errNotCkit,
+	} {
+		client, server := net.Pipe()
+		go func() {
+			defer server.Close()
+			_, _ = server.Read(make([]byte, 1<<10))
+			_, _ = io.WriteString(server, response)
+		}()
+		require.ErrorIs(t, checkWebServer(client), want, "%q", response)
+		require.NoError(t, client.Close())
+	}
+}
 
 func TestChunkReaderDecodesBothForms(t *testing.T) {
 	for input, want := range map[string]struct {

@@ -30,11 +30,12 @@ import (
 type application struct {
 	transport transportName
 	usesTLS   bool
+	lacksALPN bool // it speaks HTTP/2 over TLS without offering it
 	label     string
 }
 
 func (a application) String() string {
-	return fmt.Sprintf("%s, TLS %t, label %q", a.transport, a.usesTLS, a.label)
+	return fmt.Sprintf("%s, TLS %t, without ALPN %t, label %q", a.transport, a.usesTLS, a.lacksALPN, a.label)
 }
 
 // forEachApplication runs test in virtual time for every valid configuration.
@@ -42,6 +43,7 @@ func forEachApplication(t *testing.T, test func(t *testing.T, c *framedCluster))
 	for _, a := range []application{
 		{transport: transportDskit}, {transport: transportDskit, usesTLS: true},
 		{transport: transportCkit}, {transport: transportCkit, usesTLS: true},
+		{transport: transportCkit, usesTLS: true, lacksALPN: true},
 		{transport: transportAlertmanager, usesTLS: true},
 	} {
 		for _, a.label = range []string{"", "prod"} {
@@ -68,7 +70,7 @@ func newFramedCluster(n *testNetwork, a application) *framedCluster {
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(n.t, err)
 	config := &tls.Config{Certificates: []tls.Certificate{pair}}
-	if a.transport == transportCkit {
+	if a.transport == transportCkit && !a.lacksALPN {
 		config.NextProtos = []string{"h2"}
 	}
 	return &framedCluster{testNetwork: n, application: a, tlsConfig: config, tlsFlags: []string{"-tls-ca", ca}}
@@ -108,6 +110,9 @@ func (c *framedCluster) unwrap(conn net.Conn, serve func(io.ReadWriter)) {
 			serve(conn)
 		}
 	case transportCkit:
+		if c.lacksALPN {
+			conn = struct{ net.Conn }{conn} // net/http requires ALPN on a tls.Conn
+		}
 		serveCkit(conn, serve)
 	case transportAlertmanager:
 		var length uint32
@@ -145,6 +150,7 @@ func serveCkit(conn net.Conn, serve func(io.ReadWriter)) {
 			}{&chunkReader{src: r.Body}, longChunkWriter{w}})
 		}),
 	}
+	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	_ = server.Serve(l)
@@ -253,6 +259,7 @@ func TestTransportWithWrongFlagsIsHarmless(t *testing.T) {
 		for _, name := range append([]string{""}, transportNames...) {
 			for _, assumed := range []application{{}, {usesTLS: true}, {label: "prod"}, {usesTLS: true, label: "prod"}} {
 				assumed.transport = transportName(name)
+				assumed.lacksALPN = c.lacksALPN // no flag depends on it
 				for _, keyFlags := range [][]string{nil, {"-key", key}} {
 					if assumed == c.application && keyFlags == nil {
 						continue
