@@ -91,5 +91,5 @@ why: ## check that the why command identifies the causes of real faults; takes 2
 serf-suite: ## run Serf's tests with this library and compare with the recorded results
 	$(GO) run ./interop/cmd/suite -only '^Serf$$' -runs 1 -recorded
 
-program-suites: ## run the tests of PROGRAMS=regexp with both libraries; writes a table in docs/migrating.md
+program-suites: ## run the tests of PROGRAMS=regexp with both libraries; writes a table in applications.md
 	$(GO) run ./interop/cmd/suite -only '$(PROGRAMS)' -write

@@ -1,6 +1,6 @@
 package main
 
-// This file writes the table of results in docs/migrating.md.
+// This file writes the table of results in compare/applications.md.
 
 import (
 	"errors"
@@ -12,6 +12,9 @@ import (
 
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
+
+// docPath is the document with the table, relative to the directory of the module.
+const docPath = "applications.md"
 
 // The markers that enclose the table in the document.
 const (

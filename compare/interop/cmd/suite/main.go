@@ -17,8 +17,8 @@
 // afterwards, so that neither side misses any.
 //
 // With -write, the results are written to the records directory, one file per program, and
-// summarized in docs/migrating.md. With -recorded, only the checkout is tested, and its results are
-// compared with the records.
+// summarized in compare/applications.md. With -recorded, only the checkout is tested, and its
+// results are compared with the records.
 package main
 
 import (
@@ -50,7 +50,7 @@ func main() {
 	flag.IntVar(&s.runs, "runs", 2, "`number` of runs with the checkout")
 	flag.IntVar(&s.retries, "retries", 3, "maximum `number` of times to retry a failed test on its own, with either library")
 	flag.BoolVar(&s.recorded, "recorded", false, "compare with the records instead of testing the reference library")
-	flag.BoolVar(&s.write, "write", false, "update the records and the table in docs/migrating.md")
+	flag.BoolVar(&s.write, "write", false, "update the records and the table in compare/applications.md")
 	flag.Parse()
 	if flag.NArg() > 0 || s.runs < 1 || s.recorded && s.write {
 		flag.Usage()
@@ -88,7 +88,7 @@ func runAll(ctx context.Context, s settings, selected []program) error {
 		}
 	}
 	if s.write {
-		failures = append(failures, writeDoc("../docs/migrating.md", recordDir))
+		failures = append(failures, writeDoc(docPath, recordDir))
 	}
 	return errors.Join(failures...)
 }

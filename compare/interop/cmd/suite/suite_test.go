@@ -144,3 +144,12 @@ func TestRecordRoundTrips(t *testing.T) {
 	_, err = readRecord(dir, p)
 	require.ErrorContains(t, err, "record it again")
 }
+
+func TestDocumentShowsTheRecords(t *testing.T) {
+	module := filepath.Join("..", "..", "..")
+	table, err := resultTable(programs, filepath.Join(module, recordDir))
+	require.NoError(t, err)
+	doc, err := os.ReadFile(filepath.Join(module, docPath))
+	require.NoError(t, err)
+	require.Contains(t, string(doc), docBegin+table+docEnd)
+}
