@@ -475,3 +475,23 @@ func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 		requireLen(t, readSavedPeers(t, path), numMembers+1, "a new member is still saved promptly")
 	})
 }
+
+// The volume is unusable when the node starts, and is repaired later.
+func TestPeersFileDirectoryIsCreatedOnceDiskWorks(t *testing.T) {
+	skipOnWindows(t, "the privilege to create symbolic links")
+	volume := filepath.Join(t.TempDir(), "volume")
+	path := filepath.Join(volume, "state", "peers")
+	require.NoError(t, os.Symlink(volume+".mount", volume))
+	inBubble(t, func(t *testing.T) {
+		c, lines := newTestCluster(t), new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = path, lines })
+		joinNode(t, m, c.addNode("n2"))
+		time.Sleep(time.Minute)
+		requireLen(t, lines.containing("Directory of the peers file is missing"), 1)
+		require.NoError(t, os.Mkdir(volume+".mount", 0o700))
+		time.Sleep(time.Minute)
+		require.FileExists(t, path)
+		require.NoError(t, m.Close())
+		require.FileExists(t, path+".journal")
+	})
+}
