@@ -42,3 +42,11 @@ func (c *clock) next(before int64) (int64, error) {
 
 // wall returns the wall clock's time as a timestamp.
 func (c *clock) wall() int64 { return min(max(c.now().UnixMicro(), 0), maxClock) }
+
+// maxLead is how far the timestamps may be ahead of the wall clock before the map warns.
+const maxLead = time.Hour
+
+// isAhead reports whether the timestamps are more than maxLead ahead of the wall clock. Until the
+// wall clock catches up, the clock is a mere counter, so it does not order concurrent changes by
+// their time.
+func (c *clock) isAhead() bool { return c.last-c.wall() > maxLead.Microseconds() }

@@ -26,8 +26,10 @@
 // an update.
 //
 // One write from a clock that is ahead advances the timestamps of all nodes until real time catches
-// up. A node that starts during that time has not seen those timestamps, so its writes can lose to
-// older values, including its own. Write only after Join or WaitSettled has returned.
+// up. Until then, the clocks do not decide, so the earlier of two concurrent changes can win. Each
+// map logs one warning if the timestamps are more than an hour ahead. A node that starts during that
+// time has not seen those timestamps, so its writes can lose to older values, including its own.
+// Write only after Join or WaitSettled has returned.
 //
 // The map lives in memory, so its content is lost when the last node stops. To keep it, save the
 // result of [Map.State], and pass it to [Map.Merge] before the node joins.
@@ -128,8 +130,9 @@ type Options[V any] struct {
 
 	// Logger receives a warning the first time that another node sends something that this node
 	// cannot decode, such as an entry written by a later version, and the first time that a
-	// received entry does not fit in the map. The map skips such input and applies the rest. The
-	// default is slog.Default().
+	// received entry does not fit in the map. The map skips such input and applies the rest. It
+	// also warns once if a timestamp is more than an hour ahead of Now. The default is
+	// slog.Default().
 	Logger *slog.Logger
 
 	// MaxBytes limits the size of the map, which is the total length of its keys, values and node
@@ -167,6 +170,8 @@ type Map[V any] struct {
 		rejected   rejections
 		tree       *hashTree // nil until the first call to Reconcile
 		full       bool      // an entry from another node has been rejected for lack of space
+
+		hasWarnedOfLead bool // the map has logged that its timestamps are ahead of the wall clock
 	}
 }
 
@@ -287,6 +292,7 @@ func (m *Map[V]) applyLocal(e *entry) error {
 	if len(e.key) > maxKeyLen || len(e.value) > maxValueLen || len(e.node) > maxNodeLen {
 		return fmt.Errorf("%w: key is %d bytes, value is %d bytes", ErrTooLarge, len(e.key), len(e.value))
 	}
+	defer m.warnIfAhead() // the local clock may have been set back
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.dropExpired()

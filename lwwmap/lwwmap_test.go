@@ -500,3 +500,43 @@ func TestErrFullNamesTheLimit(t *testing.T) {
 	require.NoError(t, m.Delete("first"))
 	require.ErrorContains(t, m.Delete("second"), "(MaxTombstones); 1 of its 1 entries are tombstones")
 }
+
+func TestTimestampFromFutureIsLoggedOnce(t *testing.T) {
+	for name, deliver := range map[string]func(from, to *replica){
+		"message": func(from, to *replica) { to.Receive(from.spread[0]) },
+		"state":   func(from, to *replica) { to.Merge(from.State()) },
+		"reconciliation": func(from, to *replica) {
+			var msg []byte
+			for turn := 0; turn == 0 || len(msg) > 0; turn++ {
+				var err error
+				msg, _, err = []*replica{from, to}[turn%2].Reconcile(msg)
+				require.NoError(t, err)
+			}
+		},
+	} {
+		for lead, numWarnings := range map[time.Duration]int{-24 * time.Hour: 0, time.Minute: 0, 24 * time.Hour: 1} {
+			var out bytes.Buffer
+			right, wrong := newWallClock(), newWallClock()
+			wrong.advance(lead)
+			from := newReplica("from", wrong.now)
+			to := newReplica("to", right.now, func(o *Options[string]) { o.Logger = slog.New(slog.NewTextHandler(&out, nil)) })
+			require.NoError(t, from.Set("k", "v"))
+			for range 2 {
+				deliver(from, to)
+				require.Equal(t, map[string]string{"k": "v"}, content(to.Map), "the write is not rejected")
+				require.Equal(t, numWarnings, strings.Count(out.String(), "in the future"), "%s, %v ahead", name, lead)
+			}
+		}
+	}
+}
+
+func TestTimestampFromOwnCorrectedClockIsLogged(t *testing.T) {
+	var out bytes.Buffer
+	clock := newWallClock()
+	m := New(Options[string]{Now: clock.now, Logger: slog.New(slog.NewTextHandler(&out, nil))})
+	require.NoError(t, m.Set("k", "before the correction"))
+	require.Empty(t, out.String())
+	clock.advance(-24 * time.Hour)
+	require.NoError(t, m.Set("k", "after the correction"))
+	require.Contains(t, out.String(), "in the future")
+}

@@ -5,6 +5,7 @@ package lwwmap
 import (
 	"bytes"
 	"iter"
+	"time"
 )
 
 // Receive applies a message that another node sent with Spread. It returns the message's key and
@@ -108,6 +109,7 @@ func (m *Map[V]) applyRemote(entries []entry, last int64) (applied []*entry) {
 	}
 	full := m.mu.full
 	m.mu.Unlock()
+	m.warnIfAhead()
 	if full {
 		m.fullWarning.Do(func() {
 			m.options.Logger.Warn("lwwmap: the map is full, so an entry from another node was dropped; replicas will differ until space is freed",
@@ -140,6 +142,20 @@ func (m *Map[V]) warnSkipped(what string) {
 	m.skipWarning.Do(func() {
 		m.options.Logger.Warn("lwwmap: skipped "+what+" from another node, which may run a later version; replicas will differ", "node", m.options.Node)
 	})
+}
+
+// warnIfAhead logs that the timestamps are ahead of the wall clock, if they are. It logs only once.
+// The caller must not hold the lock.
+func (m *Map[V]) warnIfAhead() {
+	m.mu.Lock()
+	shouldWarn := !m.mu.hasWarnedOfLead && m.mu.isAhead()
+	m.mu.hasWarnedOfLead = m.mu.hasWarnedOfLead || shouldWarn
+	latest := m.mu.last
+	m.mu.Unlock()
+	if shouldWarn {
+		m.options.Logger.Warn("lwwmap: a timestamp lies in the future, so a node's clock is or was wrong; until that time, the earlier of two concurrent writes can win",
+			"node", m.options.Node, "timestamp", time.UnixMicro(latest).UTC().String())
+	}
 }
 
 // canDecode reports whether Options.Decode accepts a value.
