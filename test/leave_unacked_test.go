@@ -1,6 +1,6 @@
 package test
 
-// This file tests the result and the warning of Leave if no member acks the data.
+// This file tests the result of Leave, its warning and HandedOver if no member acks the data.
 
 import (
 	"fmt"
@@ -81,8 +81,10 @@ func TestLeaveAfterMembersDiedFailsUntilOneAcks(t *testing.T) {
 				require.Zero(t, m.NumMembers())
 				took := measureDuration(func() { require.ErrorIs(t, m.Leave(time.Minute), memberlist.ErrTimeout) })
 				require.Less(t, took, time.Second)
+				require.False(t, m.HandedOver())
 				c.network.Heal()
 				require.NoError(t, m.Close())
+				require.True(t, m.HandedOver())
 				require.Zero(t, received.numMissing(msgs))
 			})
 		})
@@ -190,13 +192,17 @@ func TestLeaveWarnsOnceOfUnackedData(t *testing.T) {
 					if data == "broadcast" || data == "both" {
 						require.NoError(t, b.Broadcast("", []byte("goodbye")))
 					}
+					require.False(t, m.HandedOver(), "the node has not left")
 					require.NoError(t, m.Leave(5*time.Second))
+					afterLeave := m.HandedOver()
 					require.NoError(t, m.Close())
 					if data == "none" {
 						require.Empty(t, lines.containing(unackedWarning))
-					} else {
-						require.Len(t, lines.containing(unackedWarning), test.numWarnings)
+						return
 					}
+					require.Len(t, lines.containing(unackedWarning), test.numWarnings)
+					require.Equal(t, name == "peer stays", afterLeave)
+					require.Equal(t, name == "peer stays", m.HandedOver())
 				})
 			})
 		}
@@ -279,6 +285,63 @@ func TestLeaveWarnsOfBroadcastThatNoAckCovers(t *testing.T) {
 		time.Sleep(10 * time.Millisecond) // the next gossip round must not take the message
 		queueNumbered(queue, 1, m.BroadcastLimit())
 		require.NoError(t, m.Close())
+		require.False(t, m.HandedOver())
 		require.Len(t, lines.containing(unackedWarning), 1)
+	})
+}
+
+func TestHandedOverDescribesLatestLeave(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.grow(2, withState)
+		m := nodes[0]
+		require.NoError(t, nodes[1].Close())
+		require.NoError(t, m.Leave(time.Second))
+		require.False(t, m.HandedOver(), "the node was the last one")
+
+		peer := c.addNode("n3", withState)
+		joinNode(t, m, peer)
+		require.NoError(t, m.Leave(time.Second))
+		require.True(t, m.HandedOver())
+
+		joinNode(t, m, peer)
+		require.False(t, m.HandedOver(), "the node has joined again")
+		time.Sleep(time.Minute) // after recent leaves, the whole cluster would seem to be stopping
+		c.network.Partition([]string{"n1"})
+		require.ErrorIs(t, m.Close(), memberlist.ErrTimeout)
+		require.NoError(t, m.Close())
+		require.False(t, m.HandedOver())
+	})
+}
+
+func TestHandedOverIsTrueWithoutData(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		withoutDelegate := c.grow(1)[0]
+		withoutBroadcasts := c.grow(1, new(messageSet).record)[1]
+		for _, m := range []*memberlist.Memberlist{withoutBroadcasts, withoutDelegate} {
+			require.NoError(t, m.Close())
+			require.True(t, m.HandedOver())
+		}
+	})
+}
+
+func TestHandedOverIsFalseAfterShutdownWithoutLeave(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.grow(2, withState)[0]
+		require.NoError(t, m.Shutdown())
+		require.NoError(t, m.Close())
+		require.False(t, m.HandedOver())
+	})
+}
+
+func TestHandedOverIsFalseIfBroadcastsNeverRunEmpty(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numMessages atomic.Int64
+		endless := &hookDelegate{broadcasts: func(int, int) [][]byte {
+			return [][]byte{fmt.Append(nil, "message ", numMessages.Add(1))}
+		}}
+		c.grow(1, new(messageSet).record)
+		m := c.grow(1, func(cfg *memberlist.Config) { cfg.Delegate = endless })[1]
+		require.NoError(t, m.Close())
+		require.False(t, m.HandedOver())
 	})
 }
