@@ -194,7 +194,8 @@ func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 func (c *Config) warnInsecureSettings(log *logger) {
 	sent, accepted := c.plaintextUse()
 	emptyKey := c.SecretKey != nil || (c.Keyring != nil && c.Keyring.fromEmptyKey)
-	if emptyKey && sent && !c.EncryptionEnabled() {
+	// Serf's agent passes an empty key whenever its operator has not asked for encryption.
+	if emptyKey && sent && !c.EncryptionEnabled() && !c.belongsToSerf() {
 		log.write(keyEmpty)
 	}
 	if len(c.SecretKey) > 0 && c.Keyring.file != nil {

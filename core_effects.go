@@ -4,6 +4,7 @@ package memberlist
 // events, log lines and counts.
 
 import (
+	"log/slog"
 	"net"
 	"net/netip"
 	"time"
@@ -39,7 +40,12 @@ func (fx *effects) pushPull(n *Node) { fx.openStream(streamTask{kind: streamPush
 
 // log queues a log line. It takes the same arguments as logger.write.
 func (fx *effects) log(e *logEvent, values ...any) {
-	fx.logs = append(fx.logs, loggedEvent{e, values, callerPC(1)})
+	fx.logs = append(fx.logs, loggedEvent{e, e.level, values, callerPC(1)})
+}
+
+// logAt is like log, for events whose level depends on the circumstances.
+func (fx *effects) logAt(level slog.Level, e *logEvent, values ...any) {
+	fx.logs = append(fx.logs, loggedEvent{e, level, values, callerPC(1)})
 }
 
 // isEmpty reports whether there is no work for the shell.
@@ -202,6 +208,7 @@ const (
 // loggedEvent is a log line that the core wants the shell to write.
 type loggedEvent struct {
 	event  *logEvent
+	level  slog.Level
 	values []any
 	pc     uintptr // the call site in the core, because the shell writes the line later
 }

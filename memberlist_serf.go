@@ -4,16 +4,18 @@ package memberlist
 
 import "fmt"
 
+// belongsToSerf reports whether Serf creates the node. Serf is recognized by the name of its
+// Delegate's type, which is the same in forks and vendored copies.
+func (c *Config) belongsToSerf() bool { return fmt.Sprintf("%T", c.Delegate) == "*serf.delegate" }
+
 // leaveReconnectingToSerf disables reconnecting if the node belongs to Serf, unless the application
 // has changed the preset's reconnect settings.
 //
 // Serf has its own reconnect loop, and does not report a force-leave to this library, which would
 // therefore bring back the nodes or data centers that an operator has removed. Users of
-// applications such as Consul cannot set ReconnectInterval. Serf is recognized by the name of its
-// Delegate's type, which is the same in forks and vendored copies.
+// applications such as Consul cannot set ReconnectInterval.
 func (c *Config) leaveReconnectingToSerf() {
-	isSerf := fmt.Sprintf("%T", c.Delegate) == "*serf.delegate"
-	if !isSerf || c.reconnectSettings() != c.presetReconnect {
+	if !c.belongsToSerf() || c.reconnectSettings() != c.presetReconnect {
 		return
 	}
 	c.RejoinInterval = c.seedInterval() // configured seeds may depend on ReconnectInterval

@@ -5,6 +5,7 @@ package memberlist
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -108,6 +109,8 @@ func (cr *changeReporter) logSummary() {
 	summary := cr.summary
 	text := plural(cr.table.numLive(), "member")
 	for _, what := range []string{"joined", "left", "died"} {
+		slices.Sort(summary[what])
+		summary[what] = slices.Compact(summary[what]) // a node may have restarted
 		if names := summary[what]; len(names) > 0 {
 			text += "; " + what + ": " + abbreviateNames(names)
 		}

@@ -94,3 +94,14 @@ func TestLogSummarizesChangesPromptly(t *testing.T) {
 	c.advance(summaryInterval)
 	requireLen(t, c.fx.logs, 1)
 }
+
+func TestLogSummaryNamesEachNodeOnce(t *testing.T) {
+	c := newTestCore(t, noBackgroundWork)
+	c.receiveAlive("x", 1)
+	c.receiveAlive("y", 1)
+	c.receiveDead("x", 1, "x")
+	c.receiveAlive("x", 2)
+	c.advance(summaryInterval)
+	requireLen(t, c.fx.logs, 1)
+	require.Equal(t, "3 members; joined: x and y; left: x", membersChanged.formatLine(c.fx.logs[0].values))
+}

@@ -100,11 +100,12 @@ func TestAliveAboutSelfIsRefutedIfDifferent(t *testing.T) {
 		incarnation uint32
 		change      func(*alive)
 		refuted     uint32
+		level       slog.Level
 	}{
-		"different metadata": {1, withMeta("other"), 2},
-		"different versions": {1, withPMax(4), 2},
-		"newer":              {9, func(*alive) {}, 10},
-		"much newer":         {1 + incarnationWindow, func(*alive) {}, 2 + incarnationWindow},
+		"different metadata": {1, withMeta("other"), 2, slog.LevelWarn},
+		"different versions": {1, withPMax(4), 2, slog.LevelWarn},
+		"newer":              {9, func(*alive) {}, 10, slog.LevelDebug},
+		"much newer":         {1 + incarnationWindow, func(*alive) {}, 2 + incarnationWindow, slog.LevelDebug},
 	} {
 		c := newTestCore(t)
 		c.receiveAlive("me", tc.incarnation, tc.change)
@@ -113,7 +114,7 @@ func TestAliveAboutSelfIsRefutedIfDifferent(t *testing.T) {
 		require.Empty(t, c.takeEvents(), name)
 		require.Equal(t, 1, c.health.score, name)
 		require.Equal(t, 1, c.fx.metrics.counts[aliveMessages], "%s: a refuted message is counted too", name)
-		logs := c.takeLogs(slog.LevelWarn)
+		logs := c.takeLogs(tc.level)
 		requireLen(t, logs, 1, name)
 		require.True(t, strings.HasPrefix(logs[0], "Refuting an alive message for 'me'"), logs[0])
 	}
@@ -151,14 +152,14 @@ func TestRefutationIgnoresOutdatedAccusations(t *testing.T) {
 }
 
 func TestRefutationOfDeadMessage(t *testing.T) {
-	for _, from := range []string{"a", "me"} {
+	for from, level := range map[string]slog.Level{"a": slog.LevelWarn, "me": slog.LevelDebug} {
 		c := newTestCore(t)
 		c.receiveDead("me", 9, from)
 		require.Equal(t, "alive@10", c.view("me"), "even a leave in the node's own name is refuted")
 		require.Equal(t, []string{"alive me@10"}, c.takeBroadcasts())
 		require.Empty(t, c.takeEvents())
 		require.Equal(t, 1, c.health.score)
-		require.Equal(t, []string{fmt.Sprintf("Refuting a dead message (from: %s)", from)}, c.takeLogs(slog.LevelWarn))
+		require.Equal(t, []string{fmt.Sprintf("Refuting a dead message (from: %s)", from)}, c.takeLogs(level))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"strings"
 	"time"
@@ -125,8 +126,14 @@ func (t *TLSTransport) serveAccepted(conn net.Conn) {
 			return // the connection is no longer needed
 		}
 		t.numRejected.Add(1)
-		if t.errorFilter.shouldLog(hostWithoutZone(remoteAddrString(conn)), err) {
-			t.log.Load().write(connectionRejected, err, remoteAddrString(conn))
+		from := remoteAddrString(conn)
+		if !t.errorFilter.shouldLog(hostWithoutZone(from), err) {
+			return
+		}
+		if isTimeout(err) { // the network or the peer is slow, and the local node has not objected
+			t.log.Load().writeAt(slog.LevelWarn, receiveFailed, err, from)
+		} else {
+			t.log.Load().write(connectionRejected, err, from)
 		}
 	})
 }

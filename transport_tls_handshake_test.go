@@ -5,6 +5,7 @@ package memberlist
 import (
 	"crypto/tls"
 	"io"
+	"log"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,7 +18,8 @@ import (
 func TestTLSHandshakeAndHelloHaveDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		a := n.open("a")
+		lines := new(logBuffer)
+		a := n.open("a", func(c *TLSTransportConfig) { c.Logger = log.New(lines, "", 0) })
 		start := time.Now()
 		silent := n.dialPlaintext(a)
 		_, err := silent.Read(make([]byte, 1))
@@ -36,6 +38,8 @@ func TestTLSHandshakeAndHelloHaveDeadline(t *testing.T) {
 		raw.Close()
 		synctest.Wait()
 		require.Equal(t, uint64(2), a.Stats().Refused)
+		require.NotEmpty(t, lines.containing("[WARN]", "failed to receive", "timeout"))
+		require.Empty(t, lines.containing("Refused a connection"))
 	})
 }
 

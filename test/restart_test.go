@@ -336,3 +336,45 @@ func TestRestartOfAllNodesIsRepairedByRejoining(t *testing.T) {
 		})
 	}
 }
+
+// Two nodes crash, and return at new addresses about when their former processes are declared dead.
+// They find each other before they find the rest.
+func TestRestartAtNewAddressSurvivesDeathOfPredecessor(t *testing.T) {
+	t.Parallel()
+	for downtime := 4 * time.Second; downtime < 8*time.Second; downtime += 100 * time.Millisecond {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			c.network.SetLatency(time.Millisecond, 0)
+			nodes := c.grow(5)
+			require.NoError(t, nodes[3].Shutdown())
+			require.NoError(t, nodes[4].Shutdown())
+			time.Sleep(downtime)
+
+			var changes changeRecorder
+			restarted := c.start(c.config("new host of n4"), func(cfg *memberlist.Config) { cfg.Name = "n4" })
+			observer := c.start(c.config("new host of n5"), func(cfg *memberlist.Config) {
+				cfg.Name = "n5"
+				cfg.Events = &changes
+			})
+			joinNode(t, observer, restarted)
+			joinNode(t, observer, nodes[0])
+			time.Sleep(5 * time.Second)
+			for _, change := range changes.changesTo("n4", memberlist.StateDead) {
+				require.NotEqual(t, restarted.LocalNode().Address(), change.Node.Address(), "after %v", downtime)
+			}
+		})
+	}
+}
+
+func TestRestartAfterCloseDoesNotWarn(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.grow(3)
+		require.NoError(t, nodes[2].UpdateNode(time.Minute))
+		require.NoError(t, nodes[2].Close())
+		var lines logBuffer
+		joinNode(t, c.restart(2, lines.logTo), nodes[0])
+		time.Sleep(10 * time.Second)
+		require.True(t, allSeeAllAlive(c.nodes))
+		require.NotEmpty(t, lines.containing("[DEBUG]", "Refuting"))
+		require.Empty(t, lines.containing("[WARN]"))
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/netip"
 	"reflect"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -86,6 +87,23 @@ func TestSerfControlsReconnecting(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Serf's agent decodes its key from Base64, so it passes an empty key if there is none.
+func TestSerfWithoutEncryptionDoesNotWarnOfEmptyKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var lines strings.Builder
+		endpoint := newNetwork(t).Listen(netip.MustParseAddrPort("10.0.0.1:7946"))
+		cfg := serf.DefaultConfig()
+		cfg.LogOutput = io.Discard
+		cfg.MemberlistConfig.LogOutput = &lines
+		cfg.MemberlistConfig.SecretKey = []byte{}
+		cfg.MemberlistConfig.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](endpoint, false, false)
+		agent, err := serf.Create(cfg)
+		require.NoError(t, err)
+		require.NoError(t, agent.Shutdown())
+		require.NotContains(t, lines.String(), "[WARN]")
+	})
 }
 
 // Serf reports a member as failed if the leave overtakes the leave intent, which the agent has just
