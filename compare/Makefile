@@ -6,39 +6,63 @@ REF      ?= HEAD
 ROUNDS   ?= 5
 N        ?= 1000
 FIRST    ?= 1
-FRONTIER ?= 32
+FRONTIER ?= 128
 SEEDS    ?= 5
 PROGRAMS ?= .
 CORPUS   ?= sim/search/corpus.txt
 
+# The first seed of a recording. It comes from the clock, so that nobody can have tuned the library
+# on it. Pass the SEED that a result names to repeat that result.
+SEED     := $(shell date +%s)
+
+.PHONY: record record-simulated record-real page
 .PHONY: help compare compare-frontier compare-scale compare-data compare-profiles hostile
 .PHONY: search search-ci search-record
-.PHONY: bench-quick bench-compare bench-against bench-idle profile size
+.PHONY: bench-quick bench-compare bench-against bench-idle profile
 .PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
 
 help: ## list the targets; those marked * write to results/
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' Makefile
 
+# Recording the measurements page. A command that finds a failure still writes its results, so the
+# commands after it run too, and the failure appears on the page.
+
+record: ## * record every table of the measurements page, and generate it; takes two hours and needs root
+	$(MAKE) -j1 -k SEED=$(SEED) record-real record-simulated page
+
+record-simulated: ## * the part of record that runs in virtual time, and tolerates other load
+	$(MAKE) -j1 -k SEED=$(SEED) compare compare-frontier compare-profiles compare-scale compare-data; \
+		status=$$?; $(MAKE) search FIRST=$(SEED) N=600 FLAGS='-out results' && exit $$status
+
+record-real: ## * the part of record that needs an otherwise idle machine, and root
+	@for program in ip nft setsid strace; do \
+		command -v $$program >/dev/null || { echo "command $$program not found"; exit 1; }; \
+	done
+	$(MAKE) -j1 -k SEED=$(SEED) bench-quick bench-idle hostile kernel-quick real-hosts
+
+page: ## generate docs/reference/measurements.md and the table in the README from results/
+	$(GO) run ./cmd/page
+
 # Simulations in virtual time
 
 compare: ## * failure detection under simulated faults, with SEEDS=5 seeds
-	$(GO) run ./sim/cmd/compare -seeds $(SEEDS) -out results
+	$(GO) run ./sim/cmd/compare -seed $(SEED) -seeds $(SEEDS) -out results $(FLAGS)
 
-compare-frontier: ## * detection time versus false positives with FRONTIER=32 nodes; FLAGS takes -run, -only, -seeds
-	$(GO) run ./sim/cmd/compare -frontier $(FRONTIER) -out results $(FLAGS)
+compare-frontier: ## * detection time versus false positives with the LAN and Fast presets, with FRONTIER=128 nodes
+	$(GO) run ./sim/cmd/compare -frontier $(FRONTIER) -seed $(SEED) -out results $(FLAGS)
 
-compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
-	$(GO) run ./sim/cmd/compare -scale -out results
-	$(GO) run ./sim/cmd/compare -scale -seeds 5 -run overload-killed -out results
-	$(GO) run ./sim/cmd/compare -scale -seeds 20 -run overload-killed -only here -out results
+# The second command adds runs to the experiment whose times vary the most.
+compare-scale: ## * large clusters; takes 20 minutes and 16 GB of memory
+	$(GO) run ./sim/cmd/compare -scale -seed $(SEED) -out results
+	$(GO) run ./sim/cmd/compare -scale -seed $(SEED) -seeds 20 -run overload-killed -out results
 
 # The second command adds runs to the experiments whose detection times vary the most.
-compare-profiles: ## * failure detection under the host profiles; FLAGS='-only here' keeps the results of v0.7.0
-	$(GO) run ./sim/cmd/compare -profiles -seeds 15 -out results $(FLAGS)
-	$(GO) run ./sim/cmd/compare -profiles -seeds 101 -run 'kit/.*/loss|dskit/.*/no-streams' -out results $(FLAGS)
+compare-profiles: ## * failure detection under the host profiles
+	$(GO) run ./sim/cmd/compare -profiles -seed $(SEED) -seeds 15 -out results $(FLAGS)
+	$(GO) run ./sim/cmd/compare -profiles -seed $(SEED) -seeds 101 -run 'kit/.*/loss|dskit/.*/no-streams' -out results $(FLAGS)
 
 compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
-	$(GO) run ./sim/data -out results
+	$(GO) run ./sim/data -seed $(SEED) -out results
 
 hostile: ## * hostile input
 	$(GO) run ./sim/cmd/hostile -out results
@@ -71,16 +95,13 @@ bench-idle: ## * idle clusters and bare sockets; takes 15 minutes
 profile: ## CPU and allocation profiles for BENCH=regexp, in bin/profiles of the repository
 	$(GO) run ./bench/cmd/report -run '$(BENCH)' -profile ../bin/profiles
 
-size: ## * thousands of nodes on loopback sockets in one process; takes 20 minutes
-	$(GO) run ./bench/cmd/size -limit 3m -out results 1000 2000/40ms v0.7.0:300/60ms
-
 # Real processes
 
 kernel-quick: ## * processes under real faults; takes 10 minutes and needs root
-	$(GO) run ./kernel/cmd/kernel -quick -out results
+	$(GO) run ./kernel/cmd/kernel -quick -seed $(SEED) -out results
 
 kernel: ## * kernel-quick with more faults; takes an hour
-	$(GO) run ./kernel/cmd/kernel -out results
+	$(GO) run ./kernel/cmd/kernel -seed $(SEED) -out results
 
 real-hosts: ## * lost hosts and rolling restarts with real ckit and dskit; takes 15 minutes and needs root
 	cd hosts && $(GO) test -count=1 -v -timeout 30m . -out ../results

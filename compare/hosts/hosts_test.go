@@ -55,6 +55,7 @@ var stages = [][]scenario{
 func TestVanishedHostsAreRemoved(t *testing.T) {
 	require.Zero(t, os.Geteuid(), "creating network namespaces requires root")
 	require.NoError(t, kernel.RemoveLeftovers())
+	provenance := report.Provenance("make real-hosts")
 	ourPrograms, referencePrograms := build(t)
 	t.Setenv("GOMAXPROCS", "1") // keeps the idle threads of hundreds of nodes from spinning
 
@@ -74,7 +75,7 @@ func TestVanishedHostsAreRemoved(t *testing.T) {
 	for _, r := range results {
 		r.check(t)
 	}
-	require.NoError(t, report.Write(outDir, "hosts.txt", report.Provenance("make real-hosts")+formatResults(results)))
+	require.NoError(t, report.Write(outDir, "hosts.txt", provenance+formatResults(results)))
 }
 
 // build returns the directories of the programs that use this library and the reference.

@@ -34,8 +34,8 @@
 //     stalls affect segments in the same way as packets.
 //   - Packets are counted when they are sent, without IP and UDP headers.
 //   - Work takes no virtual time, unless an experiment assigns the nodes to simulated CPUs.
-//   - CPU time is measured for the whole process with GOGC=400, and includes the simulator (about
-//     5%).
+//   - The experiments do not report CPU time, because the simulator has no system calls or wake-ups.
+//     The benchmarks in compare/bench measure it.
 //
 // # Host profiles
 //
@@ -55,5 +55,7 @@
 //
 // The seed determines the network and the faults. However, the libraries use their own random
 // numbers and goroutine scheduling varies, so runs with the same seed are similar but not
-// identical.
+// identical. The command starts at seed 1, which is also what the tests and everyday runs use, so
+// the library may have been tuned on the first seeds. The make targets that record results
+// therefore take their first seed from the clock.
 package sim

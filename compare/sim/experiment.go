@@ -85,6 +85,7 @@ type Outcome struct {
 	Experiment string               `json:"experiment"`
 	Variant    string               `json:"variant"`
 	Seed       uint64               `json:"seed"`
+	Commit     string               `json:"commit,omitempty"` // the commit at which the job ran
 	Values     map[string]float64   `json:"values,omitempty"`
 	Samples    map[string][]float64 `json:"samples,omitempty"`
 	CPU        float64              `json:"cpu"`             // in seconds

@@ -50,10 +50,9 @@ func Detector() []*Experiment {
 		}},
 		{Name: "ghost", Title: "One node crashes while another is isolated for 90 s", Size: 32, Run: killDuringIsolation,
 			Rows: []Row{{Key: "ghosts", Label: "reports that the dead node is alive again"}}},
-		{Name: "healthy", Title: "Idle cluster", Size: 128, Run: measureIdleCost, Rows: []Row{
+		{Name: "healthy", Title: "Idle cluster", Size: 128, Run: measureIdleTraffic, Rows: []Row{
 			{Key: "bytes", Label: "packet traffic per node, bytes/s"},
 			{Key: "stream-bytes", Label: "stream traffic per node, bytes/s"},
-			{Key: "cpu", Label: "CPU time per node per second, including the simulator", Unit: " µs"},
 		}},
 	}, append(Small(), Mass()...)...)
 }
@@ -178,13 +177,8 @@ func (r *Run) recordTraffic(span time.Duration) {
 	r.Values["stream-bytes"] = float64(after.StreamBytes-before.StreamBytes) / nodeSeconds
 }
 
-// measureIdleCost measures the cost of an idle cluster.
-func measureIdleCost(r *Run) {
-	const span = 3 * time.Minute
-	cpu := report.ProcessTime()
-	r.recordTraffic(span)
-	r.Values["cpu"] = float64((report.ProcessTime() - cpu).Microseconds()) / float64(r.Size) / span.Seconds()
-}
+// measureIdleTraffic measures the traffic of an idle cluster.
+func measureIdleTraffic(r *Run) { r.recordTraffic(3 * time.Minute) }
 
 // churn makes a node leave or crash every six seconds. Two of every three nodes return later with
 // the same name at a new address; the third does not return.
@@ -275,13 +269,13 @@ func killDuringIsolation(r *Run) {
 }
 
 // The frontier shows a failure detector's trade-off between fast detection and few false positives.
-// Both libraries run with the same range of settings, from slow to fast.
+// Both libraries run with the settings of the LAN preset and of the Fast preset.
 
 // Frontier returns the experiments of the frontier for clusters of the given size.
 func Frontier(size int) []*Experiment {
 	list := []*Experiment{
 		{Name: fmt.Sprintf("frontier-%d/kill", size), Size: size, Spare: 12, Run: killInTurn},
-		{Name: fmt.Sprintf("frontier-%d/healthy", size), Size: size, Run: measureIdleCost},
+		{Name: fmt.Sprintf("frontier-%d/healthy", size), Size: size, Run: measureIdleTraffic},
 	}
 	for i, s := range []stallScenario{
 		{size / 8, 2048 * time.Millisecond, 64 * time.Millisecond, simnet.StallBlocks},
@@ -296,24 +290,26 @@ func Frontier(size int) []*Experiment {
 	return list
 }
 
-// FrontierVariants returns both libraries with each SuspicionMult and ProbeInterval of the
-// frontier. ProbeTimeout is half of ProbeInterval.
+// FrontierVariants returns both libraries with the SuspicionMult and ProbeInterval of the Fast
+// preset and of the LAN preset. ProbeTimeout is half of ProbeInterval.
 func FrontierVariants() []Variant {
+	presets := []struct {
+		mult     int
+		interval time.Duration
+	}{{1, 500 * time.Millisecond}, {4, time.Second}}
 	var variants []Variant
 	for _, library := range []struct{ name, title string }{{"theirs", "v0.7.0"}, {"ours", "This library"}} {
-		for _, interval := range []time.Duration{250 * time.Millisecond, 500 * time.Millisecond, time.Second} {
-			for _, mult := range []int{1, 2, 4, 6} {
-				variants = append(variants, Variant{
-					Name:   fmt.Sprintf("%s mult %d %s", library.name, mult, interval),
-					Title:  fmt.Sprintf("%s, SuspicionMult %d, ProbeInterval %s", library.title, mult, interval),
-					Theirs: library.name == "theirs",
-					Settings: []string{
-						fmt.Sprintf("SuspicionMult=%d", mult),
-						fmt.Sprintf("ProbeInterval=%s", interval),
-						fmt.Sprintf("ProbeTimeout=%s", interval/2),
-					},
-				})
-			}
+		for _, p := range presets {
+			variants = append(variants, Variant{
+				Name:   fmt.Sprintf("%s mult %d %s", library.name, p.mult, p.interval),
+				Title:  fmt.Sprintf("%s, SuspicionMult %d, ProbeInterval %s", library.title, p.mult, p.interval),
+				Theirs: library.name == "theirs",
+				Settings: []string{
+					fmt.Sprintf("SuspicionMult=%d", p.mult),
+					fmt.Sprintf("ProbeInterval=%s", p.interval),
+					fmt.Sprintf("ProbeTimeout=%s", p.interval/2),
+				},
+			})
 		}
 	}
 	return variants

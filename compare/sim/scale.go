@@ -44,12 +44,8 @@ func Scale() []*Experiment {
 			}},
 		{Name: "redundancy", Title: "User broadcasts, one at a time", Size: 128, Unformed: true, Run: broadcasts(600, 250*time.Millisecond),
 			Rows: []Row{{Key: "copies", Label: "copies of each broadcast received per node"}}},
-	}
-	for _, size := range []int{256, 1024} {
-		list = append(list, &Experiment{
-			Name: fmt.Sprintf("join-%d", size), Title: "All nodes join through one seed within 10 ms", Size: size, OnlyOurs: size > 512, Unformed: true, Run: joinStorm,
-			Rows: []Row{{Key: "whole", Label: "time to converge", Unit: " s"}, {Key: "cpu", Label: "CPU time for the first minute", Unit: " s"}},
-		})
+		{Name: "join-256", Title: "All nodes join through one seed within 10 ms", Size: 256, Unformed: true, Run: joinStorm,
+			Rows: []Row{{Key: "whole", Label: "time to converge", Unit: " s"}}},
 	}
 	for _, size := range []int{256, 1024} {
 		list = append(list, &Experiment{
@@ -82,8 +78,6 @@ func Scale() []*Experiment {
 				{Key: "restarted", Label: "time to converge after the restarts at new addresses", Unit: " s"},
 				{Key: "deaths", Label: "false positives"},
 				{Key: "bytes", Label: "idle packet traffic per node per second", Unit: " B"},
-				{Key: "heap", Label: "heap per node for each member, including the simulator", Unit: " B"},
-				{Key: "cpu", Label: "CPU time for the whole scenario", Unit: " s"},
 			},
 		})
 	}
@@ -107,12 +101,8 @@ func Scale() []*Experiment {
 	})
 	for _, size := range []int{128, 500} {
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("quiet-%d", size), Title: "Idle cluster", Size: size, Unformed: true, Run: measureIdle,
-			Rows: []Row{
-				{Key: "cpu", Label: "CPU time per node per second, including the simulator", Unit: " µs"},
-				{Key: "heap", Label: "heap per node for each member", Unit: " B"},
-				{Key: "sum", Label: "packet and stream traffic per node per second", Unit: " B"},
-			},
+			Name: fmt.Sprintf("heap-%d", size), Title: "Idle cluster", Size: size, Unformed: true, Run: measureHeap,
+			Rows: []Row{{Key: "heap", Label: "heap per node for each member", Unit: " B"}},
 		})
 	}
 	return list
@@ -122,11 +112,8 @@ func Scale() []*Experiment {
 func joinStorm(r *Run) {
 	c := NewCluster(r.options)
 	defer c.Close()
-	cpu := report.ProcessTime()
 	c.joinConcurrently(r.Rand)
 	r.Values["whole"] = seconds(c.Views.Await(5 * time.Minute))
-	time.Sleep(time.Minute - c.Net.Now())
-	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
 // joinConcurrently starts all nodes and makes them join the first node within 10 ms.
@@ -263,7 +250,6 @@ func countViews(r *Run) {
 func measureLarge(r *Run) {
 	const onEach, restarts = 50, 10
 	debug.SetMemoryLimit(14 << 30) // 5,000 nodes fit, provided that the heap cannot double
-	cpu, heap := report.ProcessTime(), report.HeapInUse()
 	for range r.Size / onEach {
 		r.options.Processors = append(r.options.Processors, simnet.NewProcessor(simnet.Cost{Packet: 40 * time.Microsecond, Stream: 200 * time.Microsecond}))
 	}
@@ -276,7 +262,6 @@ func measureLarge(r *Run) {
 	sent := c.Net.Traffic()
 	time.Sleep(10 * time.Second)
 	r.Values["bytes"] = float64(c.Net.Traffic().PacketBytes-sent.PacketBytes) / float64(10*r.Size)
-	r.Values["heap"] = (report.HeapInUse() - heap) / float64(r.Size*r.Size)
 	sent = c.Net.Traffic()
 	c.Kill(r.Size / 2)
 	r.Values["killed"] = seconds(c.Views.Await(2 * time.Minute))
@@ -288,19 +273,17 @@ func measureLarge(r *Run) {
 		go c.Node(i).Join(c.Addr(0))
 	}
 	r.Values["restarted"] = seconds(c.Views.Await(2 * time.Minute))
-	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
-// measureIdle forms a cluster and measures its CPU time, traffic and heap while it is idle.
-func measureIdle(r *Run) {
+// measureHeap forms a cluster and measures its heap while it is idle. The result includes the fixed
+// cost of each node and of its simulated sockets, so it falls as the cluster grows.
+func measureHeap(r *Run) {
 	r.Cluster = NewCluster(r.options)
 	defer r.Close()
 	before := report.HeapInUse()
 	must(r.Form())
 	// Wait until all nodes have probed and exchanged state, and the initial gossip has ended.
-	time.Sleep(3 * time.Minute)
-	measureIdleCost(r)
-	r.Values["sum"] = r.Values["bytes"] + r.Values["stream-bytes"]
+	time.Sleep(6 * time.Minute)
 	r.clearChanges() // so that only the library's heap remains
 	r.Values["heap"] = (report.HeapInUse() - before) / float64(r.Size*r.Size)
 }

@@ -1,6 +1,6 @@
 package main
 
-// This file checks that docs/reference/measurements.md has been regenerated.
+// This file checks that the committed pages have been generated from the committed results.
 
 import (
 	"os"
@@ -9,11 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The committed page matches the committed results.
-func TestPageIsUpToDate(t *testing.T) {
-	want, err := renderPage("../../results")
+func TestPagesAreUpToDate(t *testing.T) {
+	pages, err := generate("../../..")
 	require.NoError(t, err)
-	have, err := os.ReadFile("../../../docs/reference/measurements.md")
-	require.NoError(t, err)
-	require.Equal(t, want, string(have), "the page is out of date: go run ./cmd/page")
+	require.Len(t, pages, 2)
+	for path, want := range pages {
+		have, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.Equal(t, want, string(have), "%s is out of date: run make page", path)
+	}
 }

@@ -128,13 +128,6 @@ func (v *Views) Agree(subject int) bool {
 	return true
 }
 
-// IsAt reports whether a node is a member at the given address.
-func (v *Views) IsAt(number int, addr string) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.truth[number] != 0 && v.truth[number] == v.id(addr)
-}
-
 // ConvergedAfter returns how long after start the views last converged, and whether they are still
 // converged.
 func (v *Views) ConvergedAfter(start time.Time) (time.Duration, bool) {

@@ -24,7 +24,10 @@ func OutVar(out *string, usage string) {
 		if filepath.Base(dir) != "results" {
 			return nil
 		}
-		if changes := git("status", "--porcelain", "--", ":/", ":(top,exclude)compare/results", ":(top,exclude)docs/reference/measurements.md"); changes != "" {
+		// The command in cmd/page rewrites the two pages from the results.
+		changes := git("status", "--porcelain", "--", ":/", ":(top,exclude)compare/results",
+			":(top,exclude)docs/reference/measurements.md", ":(top,exclude)README.md")
+		if changes != "" {
 			return fmt.Errorf("uncommitted changes are not part of the commit that the results would record: %.300s", changes)
 		}
 		if git("remote") != "" && git("branch", "--remotes", "--contains", "HEAD") == "" {
@@ -40,12 +43,14 @@ func git(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
+// Commit returns the abbreviated hash of the commit that is checked out.
+func Commit() string { return cmp.Or(git("rev-parse", "--short", "HEAD"), "unknown") }
+
 // Provenance returns the first line of a result file: the command, the date, the commit, the
-// versions and the machine.
+// versions and the machine. Call it before measuring, because HEAD may move during the run.
 func Provenance(command string) string {
-	commit := cmp.Or(git("rev-parse", "--short", "HEAD"), "unknown")
 	return fmt.Sprintf("Made by `%s` on %s at commit %s, with Go %s and %s on %s, %d cores, %s/%s.\n",
-		command, time.Now().Format(time.DateOnly), commit, strings.TrimPrefix(runtime.Version(), "go"),
+		command, time.Now().Format(time.DateOnly), Commit(), strings.TrimPrefix(runtime.Version(), "go"),
 		referenceVersion(), cpuModel(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH)
 }
 

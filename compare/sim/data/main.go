@@ -5,6 +5,7 @@ package main
 
 import (
 	"flag"
+	"fmt"
 	"log"
 	"regexp"
 	"runtime/debug"
@@ -30,6 +31,7 @@ func main() {
 	var out string
 	report.OutVar(&out, "`directory` for data.txt; the default is standard output")
 	numNodes := flag.Int("nodes", 100, "number of nodes")
+	firstSeed := flag.Uint64("seed", 1, "the first `seed`")
 	pattern := flag.String("run", "", "run only the scenarios that match this `regexp`")
 	baseline := flag.Bool("baseline", true, "also run each scenario once without Reconcile")
 	isWorker := flag.Bool("worker", false, "run jobs from standard input (internal)")
@@ -47,6 +49,7 @@ func main() {
 		log.Fatalf("cannot share data among %d nodes: set -nodes to at least 2", *numNodes)
 	}
 
+	provenance := report.Provenance(fmt.Sprintf("make compare-data SEED=%d", *firstSeed))
 	w := &worker.Worker{Args: []string{"-worker"}, Limit: time.Hour}
 	defer w.Stop()
 	measure := func(j job) (value float64) {
@@ -62,17 +65,17 @@ func main() {
 		}
 		without := ""
 		if *baseline {
-			without = s.format(measure(job{Scenario: i, NumNodes: *numNodes}))
+			without = s.format(measure(job{Scenario: i, NumNodes: *numNodes, Seed: *firstSeed}))
 		}
 		var values []float64
 		for seed := range s.numRuns {
-			values = append(values, measure(job{Scenario: i, NumNodes: *numNodes, Reconcile: true, Seed: seed}))
+			values = append(values, measure(job{Scenario: i, NumNodes: *numNodes, Reconcile: true, Seed: *firstSeed + seed}))
 		}
 		median := s.format(report.Quantile(values, 0.5))
 		worst := s.format(slices.Max(values))
 		rows = append(rows, []string{s.name, without, median, worst, report.Number(float64(s.numRuns))})
 	}
-	text := report.Provenance("make compare-data") + "\n" + report.Table(1, rows...)
+	text := provenance + "\n" + report.Table(1, rows...)
 	if err := report.Write(out, "data.txt", text); err != nil {
 		log.Fatal(err)
 	}

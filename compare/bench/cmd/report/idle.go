@@ -61,7 +61,6 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	if err != nil {
 		return err
 	}
-	// Record the commit that is built, because HEAD may move during the run.
 	made := report.Provenance("make bench-idle")
 	var programs []idleProgram
 	for i, l := range libraries {

@@ -109,6 +109,13 @@ func runBenchmarks(ctx context.Context, o options, dir string, libraries map[str
 	if err != nil {
 		return err
 	}
+	command := "make bench-quick"
+	if o.ref != "" {
+		command = "make bench-against REF=" + o.ref
+	} else if o.full {
+		command = "make bench-compare"
+	}
+	provenance := report.Provenance(command)
 	r := &runner{dir: dir, time: o.time, ref: o.ref, samples: map[sampleKey][]float64{}}
 	if err := r.build(ctx, libraries); err != nil {
 		return err
@@ -119,13 +126,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, libraries map[str
 	if err := r.runRounds(ctx, o.rounds, selected, !o.full && o.ref == ""); err != nil {
 		return err
 	}
-	command := "make bench-quick"
-	if o.ref != "" {
-		command = "make bench-against REF=" + o.ref
-	} else if o.full {
-		command = "make bench-compare"
-	}
-	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, alternating between the libraries.\n%s\n\n", report.Provenance(command), o.rounds, o.time, legend)
+	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, alternating between the libraries.\n%s\n\n", provenance, o.rounds, o.time, legend)
 	if err := report.Write(o.out, "performance.txt", page+r.table(selected)); err != nil {
 		return err
 	}

@@ -95,15 +95,16 @@ func measure(ctx context.Context, o options) error {
 	if err := kernel.RemoveLeftovers(); err != nil {
 		return err
 	}
-	results := runAll(ctx, o)
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
 	command := "make kernel"
 	if o.quick {
 		command += "-quick"
 	}
-	if err := report.Write(o.out, "kernel.txt", report.Provenance(command)+kernel.Page(o.Options, results)); err != nil {
+	provenance := report.Provenance(fmt.Sprintf("%s SEED=%d", command, o.Seed))
+	results := runAll(ctx, o)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if err := report.Write(o.out, "kernel.txt", provenance+kernel.Page(o.Options, results)); err != nil {
 		return err
 	}
 	missed := 0

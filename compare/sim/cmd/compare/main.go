@@ -16,9 +16,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io/fs"
 	"log"
-	"os"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -36,13 +34,14 @@ import (
 // intro precedes the table in the results file.
 const intro = `
 Each value is the median of the runs, followed by the worst run in parentheses if that differs.
-Percentiles are taken over the samples of all runs. Times are virtual, except for CPU times.
+Percentiles are taken over the samples of all runs. Times are virtual.
 
 `
 
 // options are the values of the flags.
 type options struct {
 	run, only, out, log string
+	firstSeed           uint64
 	seeds, frontier     int
 	scale, profiles     bool
 	variants            []sim.Variant
@@ -54,8 +53,9 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("compare: ")
 	var o options
-	flag.StringVar(&o.run, "run", "", "run only the experiments whose name matches this regular `expression`; -out keeps the results of other runs")
+	flag.StringVar(&o.run, "run", "", "run only the experiments whose name matches this regular `expression`; -out keeps the other results of this commit and first seed")
 	flag.StringVar(&o.only, "only", "", "run only these comma-separated variants: 'v0.7.0', 'here' (this library), 'half and half' (mixed), 'v0.7.0 as people run it' (tuned), or with -frontier names such as 'ours mult 1 500ms' and 'theirs mult 4 1s'")
+	flag.Uint64Var(&o.firstSeed, "seed", 1, "the first `seed`")
 	flag.IntVar(&o.seeds, "seeds", 1, "`number` of seeds")
 	flag.Func("variant", "add a variant, given as `name:Field=value,…`; it runs v0.7.0 if its name begins with v0.7.0; may be repeated", func(text string) error {
 		name, settings, found := strings.Cut(text, ":")
@@ -67,7 +67,7 @@ func main() {
 	})
 	report.OutVar(&o.out, "`directory` for the table and the raw results in JSON; by default the table is only printed")
 	flag.StringVar(&o.log, "log", "", "append the log lines of all nodes to this `file`; useful for a single run")
-	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false positives in clusters of this `number` of nodes, for many settings")
+	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false positives in clusters of this `number` of nodes, with the LAN and Fast presets")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
 	flag.BoolVar(&o.profiles, "profiles", false, "measure failure detection under the host profiles")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
@@ -124,19 +124,32 @@ func run(o options) error {
 	if err != nil {
 		return err
 	}
-	name, _, _ := result(o, nil)
+	name, command, _ := result(o, nil)
+	provenance := report.Provenance(fmt.Sprintf("%s SEED=%d", command, o.firstSeed))
+	commit := report.Commit()
 	var outcomes []sim.Outcome
 	if o.out != "" {
-		if outcomes, err = readOutcomes(filepath.Join(o.out, name+".json"), jobs); err != nil {
+		earlier, err := readOutcomes(filepath.Join(o.out, name+".json"))
+		if err != nil {
 			return err
 		}
+		outcomes = reusable(earlier, jobs, o.firstSeed, commit)
 	}
-	outcomes = append(outcomes, execute(o, jobs)...)
+	outcomes = append(outcomes, execute(o, jobs, commit)...)
 	slices.SortFunc(outcomes, func(a, b sim.Outcome) int {
 		return cmp.Or(cmp.Compare(a.Experiment, b.Experiment), cmp.Compare(a.Variant, b.Variant), cmp.Compare(a.Seed, b.Seed))
 	})
-	_, command, table := result(o, outcomes)
-	text := report.Provenance(command) + intro + table
+	_, _, table := result(o, outcomes)
+	text := strings.TrimSpace(provenance) + describeRuns(outcomes, commit) + "\n" + intro + table
+	var errs []error
+	for _, outcome := range outcomes {
+		if outcome.Error != "" {
+			reason, _, _ := strings.Cut(outcome.Error, "\n")
+			job := fmt.Sprintf("%s, %s, seed %d", outcome.Experiment, outcome.Variant, outcome.Seed)
+			text += fmt.Sprintf("\nA run failed: %s: %s\n", job, reason)
+			errs = append(errs, fmt.Errorf("%s failed: %s", job, outcome.Error))
+		}
+	}
 	if err := report.Write(o.out, name+".txt", text); err != nil {
 		return err
 	}
@@ -145,12 +158,7 @@ func run(o options) error {
 			return err
 		}
 	}
-	for _, outcome := range outcomes {
-		if outcome.Error != "" {
-			return fmt.Errorf("%s, %s, seed %d failed: %s", outcome.Experiment, outcome.Variant, outcome.Seed, outcome.Error)
-		}
-	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // plan returns the jobs. Large clusters come first, so that the workers finish at about the
@@ -172,7 +180,7 @@ func plan(o options) ([]sim.Job, error) {
 		for _, e := range experiments(o) {
 			for _, v := range variants {
 				if (v.Name != sim.Mixed || e.Mixed) && (!v.Theirs || !e.OnlyOurs) && (v.Name != sim.Tuned || !o.scale) {
-					jobs = append(jobs, sim.Job{Experiment: e.Name, Variant: v, Seed: seed + 1})
+					jobs = append(jobs, sim.Job{Experiment: e.Name, Variant: v, Seed: o.firstSeed + seed})
 				}
 			}
 		}
@@ -188,13 +196,9 @@ func plan(o options) ([]sim.Job, error) {
 	return jobs, nil
 }
 
-func sameJob(a, b sim.Job) bool {
-	return a.Experiment == b.Experiment && a.Variant.Name == b.Variant.Name && a.Seed == b.Seed
-}
-
 // execute runs the jobs on workers and logs the progress. Each job gets a new process, so that its
 // heap can be measured, except for the many short jobs of the host profiles.
-func execute(o options, jobs []sim.Job) []sim.Outcome {
+func execute(o options, jobs []sim.Job, commit string) []sim.Outcome {
 	var mu sync.Mutex
 	var outcomes []sim.Outcome
 	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale), fmt.Sprint("-profiles=", o.profiles)}
@@ -203,6 +207,7 @@ func execute(o options, jobs []sim.Job) []sim.Outcome {
 		if err := w.Do(job, &outcome); err != nil {
 			outcome.Error = err.Error()
 		}
+		outcome.Commit = commit
 		if !o.profiles {
 			w.Stop()
 		}
@@ -213,34 +218,4 @@ func execute(o options, jobs []sim.Job) []sim.Outcome {
 		log.Printf("%d/%d %s, %s, seed %d, %.1f s: %s%s", len(outcomes), len(jobs), job.Experiment, job.Variant.Name, job.Seed, outcome.CPU, values, outcome.Error)
 	})
 	return outcomes
-}
-
-// readOutcomes reads the outcomes of earlier runs, omitting the jobs that are about to be rerun.
-func readOutcomes(name string, jobs []sim.Job) ([]sim.Outcome, error) {
-	data, err := os.ReadFile(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	var outcomes []sim.Outcome
-	err = json.Unmarshal(data, &outcomes)
-	return slices.DeleteFunc(outcomes, func(o sim.Outcome) bool {
-		done := sim.Job{Experiment: o.Experiment, Variant: sim.Variant{Name: o.Variant}, Seed: o.Seed}
-		return slices.ContainsFunc(jobs, func(j sim.Job) bool { return sameJob(j, done) })
-	}), err
-}
-
-// writeOutcomes writes the outcomes as a JSON array with one element per line.
-func writeOutcomes(dir, name string, outcomes []sim.Outcome) error {
-	lines := make([]string, len(outcomes))
-	for i, outcome := range outcomes {
-		line, err := json.Marshal(outcome)
-		if err != nil {
-			return err
-		}
-		lines[i] = string(line)
-	}
-	return report.Write(dir, name, "[\n"+strings.Join(lines, ",\n")+"\n]\n")
 }

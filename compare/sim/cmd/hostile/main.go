@@ -53,6 +53,7 @@ func main() {
 
 // measure runs the cases and writes the report.
 func measure(t *testing.T, o options) error {
+	provenance := report.Provenance("make hostile")
 	var results []hostile.Result
 	exceeded := 0
 	for _, c := range hostile.Cases() {
@@ -66,7 +67,7 @@ func measure(t *testing.T, o options) error {
 		}
 		results = append(results, r)
 	}
-	if err := report.Write(o.out, "hostile.txt", report.Provenance("make hostile")+hostile.Page(results)); err != nil {
+	if err := report.Write(o.out, "hostile.txt", provenance+hostile.Page(results)); err != nil {
 		return err
 	}
 	if exceeded > 0 {

@@ -1,0 +1,203 @@
+package main
+
+// This file gives the generator small results files, and checks the page or the error.
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func madeAt(commit string) string {
+	return "Made by `make x` on 2026-01-02 at commit " + commit + ", with Go 1.26.8 and m v0.7.0 on Chip, 2 cores, linux/amd64.\n\n"
+}
+
+// pageFor returns the page for some results files, which have their real descriptions. Its sections
+// do not show any values, so a value on the page comes from the table of worse results.
+func pageFor(texts map[string]string) (string, error) {
+	dir := fstest.MapFS{}
+	for name, text := range texts {
+		dir[name] = &fstest.MapFile{Data: []byte(text)}
+	}
+	specs := slices.DeleteFunc(slices.Clone(fileSpecs), func(spec fileSpec) bool { return dir[spec.name] == nil })
+	var sections []section
+	for _, spec := range specs {
+		sections = append(sections, section{title: spec.name, file: spec.name})
+	}
+	files, err := readResults(dir, specs)
+	if err != nil {
+		return "", err
+	}
+	return renderPage(files, sections)
+}
+
+// The headers of some results files, which the tests follow with rows.
+const (
+	scaleHeader       = "| Scenario | Metric | v0.7.0 | This library | Mixed |\n|---|\n"
+	hostileHeader     = "| Input | Input size | Metric | v0.7.0 | This library | CPU time, v0.7.0 | CPU time, this library |\n|---|\n"
+	performanceHeader = "| Benchmark | v0.7.0 | This library | Relative cost | Allocations | Grafana's fork | Cost relative to the fork |\n|---|\n"
+	idleHeader        = "| Deployment of 64 nodes | Implementation | CPU time | Wake-ups | System calls | Relative CPU time of this library |\n|---|\n"
+	profilesHeaders   = "| Fresh / aged cluster | Plain UDP | Serf | ckit | dskit |\n|---|\n\n" +
+		"| Experiment | Detection, v0.7.0, s | Detection, this library, s | Ratio | False positives in all runs, v0.7.0 | " +
+		"False positives in all runs, this library | Unsent packets, v0.7.0 | Unsent packets, this library | Goal |\n|---|\n"
+	kernelHeaders = "| Fault | Duration | False positives, v0.7.0 | False positives, this library | " +
+		"Time to converge, v0.7.0 | Time to converge, this library | Timer delay |\n|---|\n\n" +
+		"|  | Kills | Median | Maximum |\n|---|\n\n" +
+		"| Fault | Duration | Goroutines, v0.7.0 | Goroutines, this library | Heap in KiB, v0.7.0 | " +
+		"Heap in KiB, this library | Open files, v0.7.0 | Open files, this library |\n|---|\n"
+)
+
+func TestPageListsExactlyTheWorseResults(t *testing.T) {
+	for _, c := range []struct {
+		file, text string
+		want       []string // the rows of the table of worse results, without the link
+	}{
+		{"scale.txt", scaleHeader + `
+| exactly 10% | time to converge | 10 s | 11 s |  |
+| above 10% | time to converge | 10 s | 11.1 s |  |
+| better | time to converge | 10 s | 1 s | 99 s |
+| worst run | time to converge | 10 (12) s | 9 (14) s |  |
+| only our runs differ | time to converge | 10 s | 9 (12) s |  |
+| our never | time to converge | 500 s | never |  |
+| never in one run | time to converge | 5 (500) s | 5 (never) s |  |
+| their never | time to converge | never | 500 s |  |
+| both never | time to converge | never | never |  |
+| from zero | false positives | 0 | 0 (1) |  |
+| both zero | false positives | 0 | 0 |  |
+| more | deliveries made | 50 % | 100 % |  |
+| fewer | deliveries made | 100 % | 80 % |  |
+| no reference | anything | left out | 7 |  |
+| never, no reference | time to converge | left out | 5 (never) s |  |
+| no result | time to converge | 10 s |  |  |
+
+A run failed: kill, here, seed 3: panic
+`, []string{
+			"above 10%: time to converge | 10 s | 11.1 s",
+			"worst run: time to converge | 10 (12) s | 9 (14) s",
+			"only our runs differ: time to converge | 10 s | 9 (12) s",
+			"our never: time to converge | 500 s | never",
+			"never in one run: time to converge | 5 (500) s | 5 (never) s",
+			"from zero: false positives | 0 | 0 (1)",
+			"fewer: deliveries made | 100 % | 80 %",
+			"never, no reference: time to converge | left out | 5 (never) s",
+			"no result: time to converge | 10 s | ",
+			"A run failed: kill, here, seed 3: panic |  | failed",
+		}},
+		{"hostile.txt", hostileHeader + `
+| larger unit | 1 B | heap | 900 KiB | 1 MiB | 900 ms | 1 s |
+| smaller unit | 1 B | heap | 1 MiB | 900 KiB | 1 s | 900 ms |
+| exponent | 1 B | time | 1.1e+02 s | 2.5 min |  |  |
+| we were stopped | 1 B | time | 2 h | > 1 h, stopped |  |  |
+| they were stopped | 1 B | time | > 1 h, stopped | 5 s |  |  |
+| ratio | 1 B | growth | ×5.6 | ×10 |  |  |
+| our note | 1 B | heap | 1 B; acked | 1 B; no ack |  |  |
+| their note | 1 B | time | 1 s; error: EOF | 1 s |  |  |
+| fewer arrive | 1 B | queued | 0; 8 of 10 arrived | 0; 2 of 10 arrived |  |  |
+| more arrive | 1 B | queued | 0; 2 of 10 arrived | 0; 8 of 10 arrived |  |  |
+| longer | 1 B | open | 9; for 10 s | 9; for 20 s |  |  |
+`, []string{
+			"larger unit: heap | 900 KiB | 1 MiB",
+			"larger unit: CPU time | 900 ms | 1 s",
+			"exponent: time | 1.1e+02 s | 2.5 min",
+			"we were stopped: time | 2 h | > 1 h, stopped",
+			"ratio: growth | ×5.6 | ×10",
+			"our note: heap | 1 B; acked | 1 B; no ack",
+			"fewer arrive: queued | 0; 8 of 10 arrived | 0; 2 of 10 arrived",
+			"longer: open | 9; for 10 s | 9; for 20 s",
+		}},
+		{"performance.txt", performanceHeader + `
+| Receive a | 2 µs | 900 ns | 0.45 | 4 → 5 | 1 ns | 900 |
+| Receive b | 900 ns | 2 µs | 2.2 | 5 → 4 | 1 ns | 900 |
+| Slow flood: messages received per second | 200 | 100 | 2 |  |  |  |
+| Fast flood: messages received per second | 100 | 200 | 0.5 |  |  |  |
+`, []string{
+			"Receive a: allocations | 4 | 5",
+			"Receive b | 900 ns | 2 µs",
+			"Slow flood: messages received per second | 200 | 100",
+		}},
+		{"idle.txt", idleHeader + `
+| one | bare sockets | 1 µs | 1 | 1 |  |
+| one | v0.7.0 | 1 ms | 20 | 50 |  |
+| one | this library | 500 µs | 30 | 50 |  |
+| many | v0.7.0 | 100 µs | 40 | 50 |  |
+| many | this library | 500 µs | 30 | 50 |  |
+`, []string{
+			"one, this library: wake-ups | 20 | 30",
+			"many, this library: CPU time | 100 µs | 500 µs",
+		}},
+		{"profiles.txt", profilesHeaders + `
+| met | 5 | 5 | 1 | 2 | 0 | 0 | 0 |  |
+| not met | 5 | 5 | 1 | 2 | 1 | 0 | 0 | missed |
+`, []string{"not met: goal |  | missed"}},
+		{"kernel.txt", kernelHeaders + `
+| Stall | 5 s | 10 → 10 | 4 → 4 | 300 → 300 | 300 → 400 | 9 → 9 | 9 → 9 |
+
+- missed: Stall, 5 s: 1 false positives
+`, []string{
+			"Stall, 5 s: heap before → after, KiB | 300 → 300 | 300 → 400",
+			"missed: Stall, 5 s: 1 false positives |  | failed",
+		}},
+	} {
+		t.Run(c.file, func(t *testing.T) {
+			page, err := pageFor(map[string]string{c.file: madeAt("abc") + c.text})
+			require.NoError(t, err)
+			_, table, _ := strings.Cut(page, "| Reference | This library |\n|---|---|--:|--:|\n")
+			var have []string
+			for line := range strings.Lines(table) {
+				_, row, _ := strings.Cut(line[1:], " | ")
+				have = append(have, strings.TrimSuffix(row, " |\n"))
+			}
+			require.Equal(t, c.want, have)
+		})
+	}
+}
+
+func TestPageRejectsWhatItDoesNotUnderstand(t *testing.T) {
+	for _, c := range []struct{ file, text, want string }{
+		{"new.txt", scaleHeader, "unknown results file new.txt"},
+		{"new.json", "", "unknown results file new.json"},
+		{"scale.txt", scaleHeader + "\n| New | Table |\n|---|\n", "found 2 tables"},
+		{"scale.txt", strings.Replace(scaleHeader, "Mixed |", "Mixed | Fork |", 1), `unknown column "Fork"`},
+		{"scale.txt", strings.Replace(scaleHeader, "Mixed |", "Mixed | This library |", 1), "appears twice"},
+		{"scale.txt", strings.Replace(scaleHeader, " v0.7.0 |", "", 1), `column "v0.7.0" is missing`},
+		{"scale.txt", scaleHeader + "| a | time to converge | 1 s | 1 s |  | 9 s |", "has 6 cells"},
+		{"scale.txt", scaleHeader + "| a | availability | 99 % | 50 % |  |", `unknown metric "availability"`},
+		{"scale.txt", scaleHeader + "| a | time to converge | 1 s | stuck |  |", `unknown value "stuck"`},
+		{"scale.txt", scaleHeader + "| a | time to converge | 2 s | 1 days |  |", "unknown unit"},
+		{"hostile.txt", hostileHeader + "| a | 1 B | heap | 1 B | 1 B; crashed |  |  |", `unknown note "crashed"`},
+		{"performance.txt", performanceHeader + "| Receive packets per second | 1 | 1 |  |  |  |  |", "unknown metric"},
+		{"performance.txt", performanceHeader + "| Receive a | 1 | 1 |  | 5 |  |  |", "does not have the form"},
+		{"idle.txt", idleHeader + "| one | ours | 1 ms | 1 | 1 |  |", "unknown implementation"},
+		{"idle.txt", idleHeader + "| one | this library | 1 ms | 1 | 1 |  |", `reference row "one, v0.7.0" is missing`},
+	} {
+		_, err := pageFor(map[string]string{c.file: madeAt("abc") + c.text})
+		require.ErrorContains(t, err, c.want)
+	}
+	_, err := pageFor(map[string]string{"scale.txt": scaleHeader})
+	require.ErrorContains(t, err, "does not name the command")
+}
+
+func TestPageNamesACommitOnceOnlyIfAllTablesShareIt(t *testing.T) {
+	page, err := pageFor(map[string]string{"scale.txt": madeAt("abc123") + scaleHeader, "idle.txt": madeAt("abc123") + idleHeader})
+	require.NoError(t, err)
+	require.Contains(t, page, "All tables were recorded at commit abc123, with Go 1.26.8 on Chip, 2 cores, linux/amd64.")
+	require.Equal(t, 1, strings.Count(page, "abc123"))
+
+	page, err = pageFor(map[string]string{"scale.txt": madeAt("abc123") + scaleHeader, "idle.txt": madeAt("def456") + idleHeader})
+	require.NoError(t, err)
+	require.NotContains(t, page, "All tables")
+	require.Regexp(t, `(?s)## scale.txt.*at commit abc123\..*## idle.txt.*at commit def456\.`, page)
+}
+
+func TestReadmeTakesItsFiguresFromThePage(t *testing.T) {
+	const page = "|  | a | b | c | d |\n|---|\n| Crash (one) | 1 | 2 | 3 | 4 |\n| Split | 5 | 6 | 7 | 8 |\n"
+	readme, err := updateReadme("Before\n\n"+readmeHeader+"| Crash (one) | 9 | 9 | 9 |\n\nAfter\n", page)
+	require.NoError(t, err)
+	require.Equal(t, "Before\n\n"+readmeHeader+"| Crash (one) | 1 | 2 | 3 |\n\nAfter\n", readme)
+
+	_, err = updateReadme(readmeHeader+"| Invented | 9 | 9 | 9 |\n\n", page)
+	require.ErrorContains(t, err, "0 rows match")
+}
