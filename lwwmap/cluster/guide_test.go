@@ -49,6 +49,11 @@ func (f *mapFile) save(m *lwwmap.Map[string]) error {
 	return os.Rename(file.Name(), f.path)
 }
 
+func (f *mapFile) closeAndSave(list *memberlist.Memberlist, m *lwwmap.Map[string]) (mayBeOnlyCopy bool, err error) {
+	err = errors.Join(list.Close(), f.save(m))
+	return !list.HandedOver(), err
+}
+
 func (f *mapFile) load(m *lwwmap.Map[string]) error {
 	file, err := os.Open(f.path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -208,6 +213,24 @@ func hasFileWithData(t *testing.T, dir string) bool {
 	return slices.ContainsFunc(fileNames(t, dir), func(name string) bool {
 		info, err := os.Stat(filepath.Join(dir, name))
 		return err == nil && info.Size() > 0
+	})
+}
+
+func TestGuideReportsOnlyCopyOnLastNode(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		c := startReconciling(t, 2, nil)
+		for i, n := range c.nodes {
+			require.NoError(t, n.Set(strconv.Itoa(i), "last write"))
+			file := &mapFile{path: filepath.Join(dir, strconv.Itoa(i))}
+			mayBeOnlyCopy, err := file.closeAndSave(n.list, n.Map)
+			require.NoError(t, err)
+			require.Equal(t, i == len(c.nodes)-1, mayBeOnlyCopy)
+
+			loaded := lwwmap.New(lwwmap.Options[string]{})
+			require.NoError(t, file.load(loaded))
+			require.Equal(t, i+1, loaded.Len())
+		}
 	})
 }
 
