@@ -22,10 +22,8 @@ import (
 //	err = b.Broadcast("key", message)
 //
 // Every node rebroadcasts a message that is new to it, so the message typically reaches each node
-// within a few gossip rounds. Gossip can still miss a node; see
-// docs/reference/guarantees.md#broadcasts. The user state should therefore include the data that
-// the messages carry, so that such a node catches up in a push/pull. Package lwwmap replicates a
-// map in this way.
+// within a few gossip rounds. Gossip can still miss a node, so include the messages' data in the
+// user state, as package lwwmap does.
 //
 // The library does not add anything to the application's messages, so nodes that use a different
 // Delegate can take part.
@@ -33,8 +31,10 @@ import (
 // All fields are optional, and must not be changed after the call to Create. A Broadcaster serves a
 // single node: passing it to Create again fails while the first node is running. All methods are
 // safe for concurrent use, but only the library should call those that implement [Delegate]. A
-// Broadcaster must not be copied after first use. docs/reference/callbacks.md shows which of the
-// functions can run concurrently, and docs/reference/limits.md has the size limits.
+// Broadcaster must not be copied after first use.
+//
+// Receive is called for one message at a time. The other functions can run concurrently with
+// Receive, with each other and with themselves.
 type Broadcaster struct {
 	// Receive is called for each user message that arrives; see Delegate.NotifyMsg. The application
 	// may keep msg but must not modify it. If Receive is nil, messages are dropped.
@@ -46,8 +46,8 @@ type Broadcaster struct {
 	// back from its peers, and must not report those as new.
 	Receive func(msg []byte) (key string, isNew bool)
 
-	// State returns the user state for a push/pull; see Delegate.LocalState. If State is nil, no
-	// user state is sent.
+	// State returns the user state for a push/pull; see Delegate.LocalState. The limit is 20 MiB.
+	// If State is nil, no user state is sent.
 	//
 	// Memberlist.Leave also calls State, and hands the result to members that stay.
 	State func() []byte
@@ -60,20 +60,20 @@ type Broadcaster struct {
 	// Reconcile, if not nil, lets two nodes exchange only the differences between their user
 	// states. Set it to the Reconcile method of an lwwmap.Map. It replaces the periodic transfer of
 	// the whole state, spreads a change immediately if Broadcast fails with ErrTooLarge or
-	// ErrQueueFull, and repairs missed broadcasts; see docs/reference/guarantees.md#convergence.
-	// State and Merge are still needed for joins and for peers without Reconcile.
+	// ErrQueueFull, and repairs missed broadcasts. State and Merge are still needed for joins and
+	// for peers without Reconcile.
 	//
-	// To begin, a node calls Reconcile with nil, which must return a short digest of the whole
-	// state. Each reply is then passed to Reconcile on the other node, until a reply is empty, a
-	// call fails, or the replies exceed their limit in number or size. Calls for different peers
+	// To begin, a node calls Reconcile with nil, which must return a digest of the whole state, of
+	// at most 512 KiB. Each reply is then passed to Reconcile on the other node, until a reply is
+	// empty, a call fails, or a node exceeds 16 replies of 20 MiB each. Calls for different peers
 	// are interleaved, so a reply must depend only on msg and the state. The unsent result reports
 	// that the call has changed the state without broadcasting the change, in which case the node
 	// goes on to reconcile with other peers.
 	Reconcile func(msg []byte) (reply []byte, unsent bool, err error)
 
-	// Meta returns the local node's metadata, at most MetaMaxSize bytes; see Delegate.NodeMeta.
-	// Call Memberlist.UpdateNode when the metadata changes. If Meta is nil, the node has no
-	// metadata.
+	// Meta returns the local node's metadata, at most 512 (MetaMaxSize) bytes; see
+	// Delegate.NodeMeta. Call Memberlist.UpdateNode when the metadata changes. If Meta is nil, the
+	// node has no metadata.
 	Meta func() []byte
 
 	attached atomic.Pointer[broadcasterState] // nil before Create
@@ -96,10 +96,10 @@ var (
 // while holding the lock that guards the data. A message that Receive is handling concurrently does
 // not replace the message that the application broadcasts.
 //
-// Broadcast fails with [ErrQueueFull] if the queue is full (see docs/reference/limits.md) and msg
-// does not replace a queued message, with [ErrTooLarge] if msg is longer than
-// [Memberlist.BroadcastLimit], and with [ErrShutdown] once Close or Shutdown has been called. It
-// also fails if the Broadcaster has not been passed to Create yet.
+// Broadcast fails with [ErrQueueFull] if the queue holds 8,192 messages and msg does not replace a
+// queued message, with [ErrTooLarge] if msg is longer than [Memberlist.BroadcastLimit], and with
+// [ErrShutdown] once Close or Shutdown has been called. It also fails if the Broadcaster has not
+// been passed to Create yet.
 //
 // A node without peers keeps recent messages for the first member that joins. When its queue is
 // full, it drops the older half, at most ten times per second.

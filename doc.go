@@ -24,10 +24,8 @@
 //		fmt.Println(member.Name, member.Address())
 //	}
 //
-// In the repository, README.md has a complete program, docs/getting-started.md continues from it,
-// and docs/reference/protocol.md explains the protocol. The examples in this documentation are
-// self-contained. To copy one into an application, prefix the names from this package with
-// "memberlist.".
+// The examples in this documentation are self-contained. To copy one into an application, prefix
+// the names from this package with "memberlist.".
 //
 // # Core API
 //
@@ -66,23 +64,35 @@
 //
 // # Concurrency and consistency
 //
-// Every method of [Memberlist] may be called from any goroutine at any time, including from a
-// callback and after Leave or Shutdown. Such a call may return an error, but it does not deadlock
-// or panic. docs/reference/callbacks.md has the rules for callbacks.
+// Every method of [Memberlist] may be called from any goroutine at any time, including after Leave
+// or Shutdown. Such a call may return an error, but it does not panic. A callback may call the
+// methods too, except that WaitSettled must not be called from MergeRemoteState, for which it
+// waits. [Delegate] has the rules for callbacks.
 //
 // A [Node] is an immutable snapshot: the library never changes one after handing it out.
 //
-// Membership is eventually consistent, so nodes can briefly have different member lists.
-// docs/reference/guarantees.md states what an application can rely on, and under which conditions.
-// docs/reference/limits.md lists the size limits.
+// Membership is eventually consistent, so nodes can briefly have different member lists. A member
+// that is reported dead may only be paused or isolated, and return, so do not build a lock or a
+// leader election on the list. User messages can arrive in any order.
 //
 // # Compatibility
 //
-// The package is API- and wire-compatible with github.com/hashicorp/memberlist v0.7.0.
-// An application switches to it with a replace directive, and a running cluster can switch one node
-// at a time. See docs/migrating.md for the differences that an application can observe.
+// The package is API- and wire-compatible with github.com/hashicorp/memberlist v0.7.0. An
+// application switches to it with a replace directive, and a running cluster can switch one node at
+// a time.
 //
-// # References
+// # Further reading
+//
+// The repository has the manual:
+//
+//   - docs/getting-started.md builds an application step by step.
+//   - docs/migrating.md lists the differences from hashicorp/memberlist that an application can
+//     observe.
+//   - docs/reference/guarantees.md states what an application can rely on, and under which
+//     conditions.
+//   - docs/reference/protocol.md explains the protocol.
+//
+// These papers describe SWIM and Lifeguard:
 //
 //   - Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group
 //     Membership Protocol", 2002.

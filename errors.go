@@ -54,8 +54,9 @@ var (
 	// ErrShutdown means that the node was shut down, or that Close is shutting it down.
 	ErrShutdown = errors.New("memberlist: the node is shut down")
 
-	// ErrTooLarge means that a message, state, label or metadata exceeds its size limit; see
-	// docs/reference/limits.md.
+	// ErrTooLarge means that data exceeds its size limit: 255 bytes for a label, 512 bytes for
+	// metadata, one packet for a broadcast (see Memberlist.BroadcastLimit), about 64 KiB for
+	// SendBestEffort, and 20 MiB for SendReliable and for the user state.
 	ErrTooLarge error = sizeError{}
 
 	// ErrQueueFull means that a Broadcaster cannot accept a message because too many are already

@@ -1,6 +1,6 @@
 package memberlist
 
-// This file contains the only code that recognizes an application.
+// This file recognizes Serf, whose users cannot change the Config.
 
 import "fmt"
 

@@ -42,11 +42,14 @@ type SettleOptions struct {
 //
 // A node that has peers and a [Delegate] also waits until it has received the user state of a
 // member and MergeRemoteState has returned. It passes over members that have no Delegate or report
-// that they lack the state, unless eight in a row, or all, do so. Nodes that restart together with
-// their seed may take each other's empty state for the cluster's; they then get the rest from a
-// later push/pull, or sooner with Broadcaster.Reconcile. A node that is alone cannot know that it
-// is missing anything, so set o.MinMembers to at least 2 if a node may restart without seeds. See
-// docs/reference/guarantees.md#settling.
+// that they lack the state, unless eight in a row, or all, do so. A node that restarts together
+// with even one of its seeds may take that seed's empty state for the cluster's; it then gets the
+// rest from a later push/pull, or sooner with Broadcaster.Reconcile. A node that is alone cannot
+// know that it is missing anything, so set o.MinMembers to at least 2 if a node may restart without
+// seeds.
+//
+// Do not call WaitSettled from MergeRemoteState, because the node settles only after that call has
+// returned.
 //
 // A node that is alone and has Seeds, a SeedSource or a PeersFile does not settle until it has
 // tried them once, which includes waiting for a slow DNS lookup. If a lookup fails, the node does

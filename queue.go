@@ -139,8 +139,9 @@ func (q *TransmitLimitedQueue) QueueBroadcast(b Broadcast) {
 // Each returned message counts as transmitted once, and broadcasts that reach the retransmit limit
 // are removed and finished. The caller must not modify the messages.
 //
-// A Delegate that returns these slices themselves, rather than copies, gets gossip bursts; see
-// Config.GossipBurst.
+// A Delegate that returns these slices themselves, rather than copies, gets gossip bursts (see
+// Config.GossipBurst), so that a backlog is sent up to 16 times faster. The node recognizes the
+// slices by a mark in the first message's spare capacity, which is not sent.
 func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	if q.size.Load() == 0 {
 		if space := int64(limit) - int64(overhead); space > q.idleSpace.Load() {

@@ -56,8 +56,6 @@ const (
 //		time.Sleep(time.Minute) // takes no real time
 //		// a.NumMembers() is 1
 //	})
-//
-// See docs/transports.md for a complete test.
 type MockNetwork struct {
 	dropped atomic.Uint64
 

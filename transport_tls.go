@@ -79,7 +79,7 @@ type TLSTransportConfig struct {
 	// VerifyPeer runs only when a connection is opened and is not applied again to open
 	// connections, so a peer that it starts to reject remains a member for as long as its packet
 	// connections stay open. To have them closed and verified anew, return a new *tls.Config from
-	// GetTLS. See "Revoke a certificate" in docs/tls.md.
+	// GetTLS.
 	VerifyPeer func(node string, state tls.ConnectionState) error
 
 	// Name is the name that the local node claims when it connects. It defaults to Config.Name.

@@ -33,8 +33,12 @@ import (
 //
 // A node also reports unusable files in its own log, on its status page and in its journal, because
 // its next start would fail. It finds the fault through the configuration's ClientSessionCache,
-// which does not cache any sessions. A GetTLS that wraps the function may clone the configuration,
-// but should keep that field.
+// which does not cache any sessions. That field is therefore never nil, so code that sets a session
+// cache only in place of nil does not set one.
+//
+// A GetTLS that wraps the function may clone the configuration, but should keep ClientSessionCache.
+// It must return the same pointer while nothing has changed, because each new pointer makes the
+// node reconnect.
 //
 // Because the clocks of other nodes may be behind, a new certificate is presented only after it has
 // been valid for a minute, or sooner if the previous certificate expires or its CA is removed from

@@ -117,7 +117,8 @@ type Options[V any] struct {
 
 	// Changed, if not nil, is called after a change from another node has been applied. Use Get to
 	// read the key's current value, if any. Changed runs on the goroutine that called Receive,
-	// Merge or Reconcile, with no lock held. Calls may be concurrent.
+	// Merge or Reconcile, with no lock held. Calls may be concurrent. Changed is also called when
+	// the application loads a saved state with Merge, which may be before it has created its node.
 	Changed func(key string)
 
 	// Encode and Decode convert values to and from bytes. Decode must accept everything that Encode
