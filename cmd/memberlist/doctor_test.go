@@ -330,7 +330,7 @@ func TestDoctorDiagnosesLoneFailingAddress(t *testing.T) {
 		for want, addr := range map[string]string{
 			"hung or stopped":                   n.unresponsiveAddr(),
 			"the process has probably exited":   n.closedAddr(),
-			"Open its port for TCP":             packetsOnly.LocalNode().Address(),
+			"its port is open for TCP":          packetsOnly.LocalNode().Address(),
 			"add the address of another member": n.unresponsiveAddr(),
 			"not a metrics or HTTP port":        n.unresponsiveAddr(),
 		} {
@@ -402,7 +402,7 @@ func TestDoctorWorksThroughTunnel(t *testing.T) {
 		require.Empty(t, n.runDoctor(tunnel))
 		out, stderr, status := n.runCLI("doctor", tunnel)
 		require.Zero(t, status, stderr)
-		require.Contains(t, out, "unreachable from here")
+		require.Contains(t, out, "no advertised address responds")
 		require.Empty(t, n.runDoctor(tunnel, secondTunnel))
 		require.Contains(t, n.runDoctor(tunnel, otherCluster), "views")
 		out, _, status = n.runCLI("doctor", "-timeout", "2s", closed, tunnel)
@@ -582,6 +582,7 @@ func TestDoctorGroupsAccusations(t *testing.T) {
 		got := findAccused([]string{"a", "b", "c", "d", "e"}[:len(checked)], checked)
 		require.Len(t, got, 1)
 		require.Contains(t, got[0].Text, want)
+		require.Regexp(t, namesLoss, got[0].Advice)
 		require.Equal(t, len(checked) == 3, strings.Contains(got[0].Advice, "check a first"))
 	}
 }
@@ -696,6 +697,7 @@ func TestDoctorFindsBlockedOutgoingTCP(t *testing.T) {
 		got := n.runDoctor(b.LocalNode().Address())["tcp"]
 		require.Contains(t, got.Text, "x could not reach a and b over TCP")
 		require.Equal(t, []string{"x"}, got.Nodes)
+		require.Contains(t, got.Advice, "file descriptors", "the journal does not tell them from a firewall")
 	})
 }
 
@@ -717,6 +719,7 @@ func TestDoctorReadsJournals(t *testing.T) {
 		require.Equal(t, kind, got[0].Kind)
 		require.Equal(t, []string{"x"}, got[0].Nodes)
 		require.Contains(t, got[0].Text, "most recently 3s ago")
+		require.Regexp(t, namesLoss, got[0].Advice)
 		require.Empty(t, blocked(reason, now-130, -time.Hour, "a", "b"), "the fault is over")
 		require.Empty(t, blocked(reason, now-3, -time.Second, "a", "b"), "the process has restarted since")
 		require.Empty(t, blocked(reason, now-3, -time.Hour, "a"), "with one peer, either end may be at fault")

@@ -141,6 +141,13 @@ func (n *testNetwork) runCLI(args ...string) (out, stderr string, status int) {
 	return output.String(), errOutput.String(), status
 }
 
+// runIn runs a command in env, and returns its standard output and error together.
+func runIn(t *testing.T, env environment, args ...string) (out string, status int) {
+	var output strings.Builder
+	status = run(t.Context(), env, args, &errWriter{Writer: &output}, &output)
+	return output.String(), status
+}
+
 // runDoctor runs doctor and returns its findings by kind.
 func (n *testNetwork) runDoctor(args ...string) map[string]finding {
 	n.t.Helper()

@@ -35,7 +35,26 @@ func (c *command) hint(err error) string {
 		flagHint = ". That port belongs to a web server"
 		addressHint = c.portHint(err)
 	}
-	return joinSentences(flagHint, transportHint, addressHint)
+	return joinSentences(flagHint, delayHint(err), transportHint, addressHint)
+}
+
+// lossOrSlowness names the causes that fit any missing response.
+const lossOrSlowness = "Packets may be getting lost, or a host may be slow."
+
+// delayHint returns a sentence that names packet loss and slowness if they can cause err, and
+// otherwise "". A node closes a connection whose request has not arrived within its TCPTimeout,
+// just as it does for a wrong label.
+func delayHint(err error) string {
+	nodeTimedOut := errors.As(err, new(*memberlist.RemoteError)) && strings.Contains(err.Error(), "timeout")
+	switch {
+	case nodeTimedOut:
+		return "The request reached the node too late, which packet loss or a slow host can cause."
+	case errors.Is(err, memberlist.ErrTimeout):
+		return "Packet loss or a slow host can cause this, so try a longer -timeout."
+	case errors.Is(err, memberlist.ErrLabelMismatch), isClosedByPeer(err):
+		return "If this happens only sometimes, suspect packet loss or a slow host."
+	}
+	return ""
 }
 
 // joinSentences appends the sentences that are not empty to a text that lacks its final period.

@@ -594,7 +594,7 @@ func TestPingExplainsMissingAck(t *testing.T) {
 			"requires a key":                {"-label", "lab", encrypted},
 			"the key or the label does not": {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), encrypted},
 			"not over UDP":                  {streams},
-			"is not named two":              {"two/" + n.startNode("one").LocalNode().Address()},
+			"is probably not named two":     {"two/" + n.startNode("one").LocalNode().Address()},
 		} {
 			out, stderr, status := n.runCLI(append([]string{"ping", "-timeout", "2s"}, args...)...)
 			require.Equal(t, exitProblem, status, stderr)
@@ -617,7 +617,7 @@ func TestPingExplainsTLSOnOneSide(t *testing.T) {
 		c.clusterFlags()
 		addrs, err := c.parse(append(args, "-timeout", generousTimeout.String()), 1, 1)
 		require.NoError(t, err)
-		require.Contains(t, c.explainNoAck(t.Context(), addrs[0]), want)
+		require.Contains(t, c.explainNoAck(t.Context(), nil, addrs[0], nil), want)
 	}
 }
 

@@ -38,8 +38,8 @@ var manuals = map[string]string{
 	"doctor": `
 Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
 journals for recent UDP or TCP failures between them, and for peers that they reject because of a key or a certificate.
-It also reports members that died in the last 24 hours and have dropped off the lists, members whose key file or TLS
-files no longer load, and members whose user state is much smaller than another member's.
+It also reports members whose key file or TLS files no longer load, and members whose user state is much smaller than
+another member's. A member that died in the last 24 hours and has dropped off the lists is a note, unless it responds.
 If an alert names a node, add its address: doctor examines it even if no member lists it.
 All addresses must belong to the same cluster.
 
@@ -64,7 +64,7 @@ Nodes outside the member list were not checked. To check one, add its address to
 With -transport ckit, pings travel on streams, so the delivery of packets was not checked.
 
 $ memberlist doctor -label shop 10.0.0.5
-memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). For Mimir, Loki or Tempo, set -transport dskit; for Alloy, -transport ckit; for Alertmanager with TLS, -transport alertmanager. If the address is a tunnel or a proxy, the node behind it may be down.
+memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). If this happens only sometimes, suspect packet loss or a slow host. For Mimir, Loki or Tempo, set -transport dskit; for Alloy, -transport ckit; for Alertmanager with TLS, -transport alertmanager. If the address is a tunnel or a proxy, the node behind it may be down.
 `,
 	"why": `
 It reads the members' journals of recent changes, and prints each incident with its cause and what to do. With names, it

@@ -166,8 +166,10 @@ func (d *streamDialer) handshake(conn net.Conn, addr string) (net.Conn, error) {
 	}
 	secure := tls.Client(conn, config)
 	switch err := secure.Handshake(); {
-	case errors.As(err, new(tls.RecordHeaderError)), isClosedByPeer(err):
+	case errors.As(err, new(tls.RecordHeaderError)):
 		return nil, fmt.Errorf("the node does not speak TLS: %w", memberlist.ErrTLSMismatch)
+	case isClosedByPeer(err):
+		return nil, fmt.Errorf("the node ended the TLS handshake (%w), so it may not speak TLS: %w", err, memberlist.ErrTLSMismatch)
 	case err != nil:
 		return nil, fmt.Errorf("TLS connection failed: %w", err)
 	}

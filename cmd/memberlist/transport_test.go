@@ -202,6 +202,11 @@ func (mutedEndpoint) WriteToAddress([]byte, memberlist.Address) (time.Time, erro
 
 // run runs a command, and returns its standard output and error together. Its packets get lost.
 func (c *framedCluster) run(command string, flags []string, args ...string) (out string, status int) {
+	return runIn(c.t, c.framedEnvironment(), slices.Concat([]string{command}, flags, args)...)
+}
+
+// framedEnvironment returns an environment whose connections reach the nodes' framing.
+func (c *framedCluster) framedEnvironment() environment {
 	env := c.environment()
 	dial := env.dial
 	env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
@@ -213,9 +218,7 @@ func (c *framedCluster) run(command string, flags []string, args ...string) (out
 	env.openPingTransport = func() (memberlist.NodeAwareTransport, error) {
 		return mutedEndpoint{c.newEndpoint("operator")}, nil
 	}
-	var output strings.Builder
-	status = run(c.t.Context(), env, slices.Concat([]string{command}, flags, args), &errWriter{Writer: &output}, &output)
-	return output.String(), status
+	return env
 }
 
 func TestTransportReachesApplications(t *testing.T) {
@@ -235,7 +238,7 @@ func TestTransportReachesApplications(t *testing.T) {
 		}
 		expect(exitOK, "victim", "members", addr)
 		expect(exitOK, "ack from", "ping", "a/"+addr)
-		expect(exitProblem, "is not named b", "ping", "b/"+addr)
+		expect(exitProblem, "is probably not named b", "ping", "b/"+addr)
 		out := expect(exitOK, "these 3 nodes agree", "doctor", addr)
 		require.Contains(t, out, "the delivery of packets was not checked")
 		require.Equal(t, c.usesTLS, strings.Contains(out, "Certificates were not checked against the members' names"))

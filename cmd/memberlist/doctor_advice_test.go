@@ -1,0 +1,253 @@
+package main
+
+// This file tests that the commands do not mistake packet loss, slowness or a lack of resources for
+// another fault.
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// lossyPath adds the delays of TCP's retransmissions to connections, which a MockNetwork does not.
+type lossyPath struct {
+	loss   float64 // the probability that a packet is lost, in each direction
+	mu     sync.Mutex
+	random *rand.Rand
+}
+
+// withLoss returns env with connections that suffer from the given packet loss.
+func (n *testNetwork) withLoss(env environment, loss float64) environment {
+	path := &lossyPath{loss: loss, random: rand.New(rand.NewPCG(n.random.Uint64(), 0))}
+	dial := env.dial
+	env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		if err := path.awaitRoundTrip(ctx, time.Second); err != nil {
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
+		}
+		conn, err := dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		return &lossyConn{conn, func() error { return path.awaitRoundTrip(ctx, time.Second) }}, nil
+	}
+	return env
+}
+
+// awaitRoundTrip waits until a packet and its response get through. The retransmission timeout
+// doubles after each attempt.
+func (p *lossyPath) awaitRoundTrip(ctx context.Context, timeout time.Duration) error {
+	for ; p.drops() || p.drops(); timeout *= 2 {
+		select {
+		case <-time.After(timeout):
+		case <-ctx.Done():
+			return os.ErrDeadlineExceeded
+		}
+	}
+	return nil
+}
+
+func (p *lossyPath) drops() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.random.Float64() < p.loss
+}
+
+// lossyConn is a connection that waits before each write.
+type lossyConn struct {
+	net.Conn
+	await func() error
+}
+
+func (c *lossyConn) Write(b []byte) (int, error) {
+	if err := c.await(); err != nil {
+		return 0, err
+	}
+	return c.Conn.Write(b)
+}
+
+// namesLoss matches a text that names packet loss as a cause.
+const namesLoss = `(?i)packet loss|getting lost|being lost`
+
+// blamesOtherCause matches a text that takes one cause of a missing response for granted.
+const blamesOtherCause = `(?i)restart it|open its port|different name|not named|Two nodes`
+
+// requireOnlyLossBlamed runs the commands repeatedly against the healthy node a at addr. Whatever
+// they report must name packet loss. It returns the number of runs that reported something.
+func requireOnlyLossBlamed(t *testing.T, env environment, addr string, flags ...string) (numReports int) {
+	for range 15 {
+		for _, command := range [][]string{{"doctor", "-json"}, {"ping"}, {"members"}} {
+			out, status := runIn(t, env, slices.Concat(command, flags, []string{"a/" + addr})...)
+			require.NotRegexp(t, blamesOtherCause, out)
+			if status == exitOK {
+				require.NotContains(t, out, `"examined": 0`, "the given address is an advertised one")
+				continue
+			}
+			numReports++
+			require.Regexp(t, namesLoss, out)
+			if command[0] == "doctor" && status == exitProblem {
+				for _, f := range parseFindings(t, out, "", status) {
+					require.Regexp(t, namesLoss, f.Advice, f.Text)
+				}
+			}
+		}
+	}
+	return numReports
+}
+
+// withoutProbes keeps a node from accusing its peers.
+func withoutProbes(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }
+
+func TestCommandsNamePacketLoss(t *testing.T) {
+	for _, loss := range []float64{0.25, 0.4} {
+		t.Run(fmt.Sprint("UDP and TCP at ", loss), func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				addr := n.startCluster([]string{"a", "b", "c"}, withoutProbes)[0].LocalNode().Address()
+				n.SetLoss(loss)
+				require.NotZero(t, requireOnlyLossBlamed(t, n.withLoss(n.environment(), loss), addr))
+			})
+		})
+		t.Run(fmt.Sprint("TLS at ", loss), func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				c := newFramedCluster(n, application{transport: transportDskit, usesTLS: true})
+				a := c.start("a")
+				join(t, c.start("b"), a)
+				env := n.withLoss(c.framedEnvironment(), loss)
+				require.NotZero(t, requireOnlyLossBlamed(t, env, a.LocalNode().Address(), c.flags(c.application)...))
+			})
+		})
+	}
+}
+
+// A TLSTransport needs real sockets, so this test supplies the results of the checks.
+func TestDoctorNamesPacketLossForEveryTimeout(t *testing.T) {
+	notConnected := &memberlist.UnreachableError{Err: memberlist.ErrTimeout}
+	for _, usesTLS := range []bool{false, true} {
+		for _, result := range []checkedNode{
+			{noAck: true}, {err: notConnected}, {err: memberlist.ErrTimeout},
+			{noAck: true, err: notConnected}, {noAck: true, err: memberlist.ErrTimeout},
+			{noAck: true, err: notConnected, actualAddr: "192.168.0.1:7946"},
+		} {
+			nodes := []*checkedNode{{onThisHost: true}, new(checkedNode), new(checkedNode)}
+			*nodes[1], *nodes[2] = result, result
+			for i, p := range nodes {
+				p.nodeInfo = nodeInfo{Name: fmt.Sprint("n", i), Addr: fmt.Sprintf("10.0.0.%d:7946", i+1)}
+				p.node.Name = p.Name
+				p.usesTLS = usesTLS
+			}
+			for _, findings := range [][]finding{diagnose(nodes), diagnose(nodes[:2])} {
+				require.NotEmpty(t, findings)
+				for _, f := range findings {
+					require.Regexp(t, namesLoss, f.Advice, f.Text)
+					require.NotRegexp(t, blamesOtherCause, f.Text+f.Advice)
+				}
+			}
+		}
+	}
+}
+
+// Each response takes longer than the first pass waits, but less than -timeout.
+func TestDoctorExaminesSlowCluster(t *testing.T) {
+	for _, latency := range []time.Duration{600 * time.Millisecond, 1100 * time.Millisecond} {
+		inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+			nodes := n.startCluster([]string{"a", "b", "c"}, withoutProbes, func(cfg *memberlist.Config) {
+				cfg.TCPTimeout = memberlist.DefaultLANConfig().TCPTimeout
+			})
+			addr := nodes[0].LocalNode().Address()
+			n.SetLatency(latency, 0)
+			out, _, status := n.runCLI("doctor", addr)
+			require.Zero(t, status, out)
+			require.Contains(t, out, "these 3 nodes agree")
+
+			require.NoError(t, nodes[2].Shutdown())
+			_, port, _ := net.SplitHostPort(addr)
+			for _, given := range []string{addr, "127.0.0.2:" + port} { // the second is not advertised
+				findings := n.runDoctor("-timeout", "5s", given)
+				require.Len(t, findings, 1)
+				require.Equal(t, []string{"c"}, findings["silent"].Nodes)
+			}
+		})
+	}
+}
+
+// A node without file descriptors, or behind an MTU black hole, acks pings, and its host accepts
+// connections on which no response arrives.
+func TestDoctorDoesNotBlameFirewallForOpenPort(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "b", "c"})
+		addr, silent, env := nodes[0].LocalNode().Address(), n.unresponsiveAddr(), n.environment()
+		dial := env.dial
+		env.dial = func(ctx context.Context, to string) (net.Conn, error) {
+			if to != addr {
+				to = silent
+			}
+			return dial(ctx, to)
+		}
+		out, status := runIn(t, env, "doctor", addr)
+		require.Equal(t, exitProblem, status)
+		require.Regexp(t, "file descriptors.*MTU black hole", out)
+		require.NotContains(t, out, "firewall")
+	})
+}
+
+func TestDoctorReportsItsOwnLackOfResources(t *testing.T) {
+	for errno, wantStatus := range map[syscall.Errno]int{syscall.EMFILE: exitError, syscall.EADDRNOTAVAIL: exitProblem} {
+		inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+			addr, env := n.startCluster([]string{"a", "b"})[0].LocalNode().Address(), n.environment()
+			dial := env.dial
+			env.dial = func(ctx context.Context, to string) (net.Conn, error) {
+				if to != addr {
+					return nil, &net.OpError{Op: "dial", Net: "tcp", Err: errno}
+				}
+				return dial(ctx, to)
+			}
+			out, status := runIn(t, env, "doctor", addr)
+			require.Equal(t, wantStatus, status, out)
+			require.Contains(t, out, errno.Error())
+			require.NotContains(t, out, "firewall")
+		})
+	}
+}
+
+// The forwarded port carries pings too, so the node acks there and not at its advertised address.
+func TestDoctorAcceptsSingleNodeThroughForwardedPort(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		c := newFramedCluster(n, application{transport: transportDskit})
+		addr := c.start("a").LocalNode().Address()
+		forwarded, _ := c.frontends.Swap(addr, n.closedAddr())
+		out, status := c.run("doctor", c.flags(c.application), forwarded.(string))
+		require.Zero(t, status, out)
+		require.Contains(t, out, "a forwarded port")
+		require.NotContains(t, out, "AdvertiseAddr")
+	})
+}
+
+// The others still list a member at its former address, where it may have been declared dead.
+func TestDoctorDoesNotCallMovedMemberDuplicate(t *testing.T) {
+	for _, elapsed := range []time.Duration{0, time.Minute} {
+		inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+			nodes := n.startCluster([]string{"a", "b", "pod"}, func(cfg *memberlist.Config) {
+				if elapsed == 0 {
+					withoutProbes(cfg)
+				}
+			})
+			require.NoError(t, nodes[2].Shutdown())
+			time.Sleep(elapsed)
+			newAddr := n.startNode("pod").LocalNode().Address()
+			out, _, status := n.runCLI("doctor", nodes[0].LocalNode().Address(), newAddr)
+			require.Equal(t, exitProblem, status)
+			require.Contains(t, out, "An ack came only from "+newAddr)
+			require.NotRegexp(t, "Two nodes are named|Config.Name|Restart|forget|starved", out)
+		})
+	}
+}
