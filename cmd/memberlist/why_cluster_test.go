@@ -10,7 +10,9 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -30,6 +32,7 @@ type faultyCluster struct {
 	seeds memberlist.MockNetwork
 
 	refusalDelay time.Duration // how long a dial takes to report a closed port
+	dir          string        // holds the nodes' peers files; "" if they have none
 
 	mu        sync.Mutex
 	rand      *rand.Rand
@@ -37,13 +40,19 @@ type faultyCluster struct {
 	endpoints map[string]*faultyEndpoint
 	drops     func(from, to int, tcp bool) bool // called with mu held
 	hung      map[int]bool                      // nodes that accept connections but never read them
+	delay     func(from, to int) time.Duration  // of a packet or a handshake; called with mu held
+	dialError func(from, to int) error          // of a dial that fails at once; called with mu held
+	stuck     func(from, to int) bool           // the connection carries no data; called with mu held
 }
 
 // newFaultyCluster returns a healthy cluster that has settled.
-func newFaultyCluster(t *testing.T, size int) *faultyCluster {
+func newFaultyCluster(t *testing.T, size int) *faultyCluster { return newSavingCluster(t, size, "") }
+
+// newSavingCluster is like newFaultyCluster, but the nodes save their peers and journals in dir.
+func newSavingCluster(t *testing.T, size int, dir string) *faultyCluster {
 	seed := testSeed(t)
 	c := &faultyCluster{
-		t: t, nodes: make([]*memberlist.Memberlist, size), addrs: make([]string, size),
+		t: t, dir: dir, nodes: make([]*memberlist.Memberlist, size), addrs: make([]string, size),
 		rand: rand.New(rand.NewPCG(seed, 2)), endpoints: make(map[string]*faultyEndpoint), hung: make(map[int]bool),
 	}
 	c.seeds.Seed(seed)
@@ -85,12 +94,32 @@ func (e *faultyEndpoint) Shutdown() error                     { close(e.closed);
 
 func (e *faultyEndpoint) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	if peer := e.cluster.route(e.node, to.Addr, false); peer != nil {
-		select {
-		case peer.packets <- &memberlist.Packet{Buf: slices.Clone(b), From: e.addr, Timestamp: time.Now()}:
-		default:
+		buf := slices.Clone(b)
+		if delay := e.cluster.delayOf(e.node, peer.node); delay > 0 {
+			time.AfterFunc(delay, func() { peer.deliver(buf, e.addr) })
+		} else {
+			peer.deliver(buf, e.addr)
 		}
 	}
 	return time.Now(), nil
+}
+
+// deliver queues a packet for the endpoint's node, unless the queue is full.
+func (e *faultyEndpoint) deliver(buf []byte, from net.Addr) {
+	select {
+	case e.packets <- &memberlist.Packet{Buf: buf, From: from, Timestamp: time.Now()}:
+	default:
+	}
+}
+
+// delayOf returns how long the next packet or handshake between two nodes takes.
+func (c *faultyCluster) delayOf(from, to int) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.delay == nil {
+		return 0
+	}
+	return c.delay(from, to)
 }
 
 func (e *faultyEndpoint) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
@@ -121,10 +150,24 @@ func (c *faultyCluster) dial(ctx context.Context, from int, addr string) (net.Co
 	}
 	near, far := net.Pipe()
 	c.mu.Lock()
-	hung := c.hung[peer.node]
+	hung := c.hung[peer.node] || c.stuck != nil && c.stuck(from, peer.node)
+	var err error
+	if c.dialError != nil {
+		err = c.dialError(from, peer.node)
+	}
 	c.mu.Unlock()
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Err: err}
+	}
 	if hung {
 		return near, nil
+	}
+	if delay := c.delayOf(from, peer.node); delay > 0 {
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+		}
 	}
 	select {
 	case peer.streams <- far:
@@ -150,6 +193,15 @@ func faultyName(node int) string { return fmt.Sprintf("n%02d", node) }
 
 // start starts a process for a node in the given subnet. It joins the last node, which never fails.
 func (c *faultyCluster) start(node int, subnet byte) {
+	c.create(node, subnet)
+	if seed := len(c.nodes) - 1; node != seed {
+		_, err := c.nodes[node].Join([]string{c.addrs[seed]})
+		require.NoError(c.t, err)
+	}
+}
+
+// create starts a process for a node in the given subnet. It joins only its saved peers.
+func (c *faultyCluster) create(node int, subnet byte) {
 	e := &faultyEndpoint{
 		MockTransport: c.seeds.NewTransport(faultyName(node)),
 		cluster:       c, node: node, addr: &net.UDPAddr{IP: net.IP{10, 0, subnet, byte(node + 1)}, Port: 7946},
@@ -158,17 +210,22 @@ func (c *faultyCluster) start(node int, subnet byte) {
 	c.change(func() { c.addrs[node], c.endpoints[e.addr.String()] = e.addr.String(), e })
 	cfg := memberlist.DefaultLANConfig()
 	cfg.Name, cfg.Transport, cfg.LogOutput, cfg.EnableCompression = faultyName(node), e, io.Discard, false
+	if c.dir != "" {
+		cfg.PeersFile = filepath.Join(c.dir, cfg.Name)
+	}
 	m, err := memberlist.Create(cfg)
 	require.NoError(c.t, err)
 	c.nodes[node] = m
-	if seed := len(c.nodes) - 1; node != seed {
-		_, err = m.Join([]string{c.addrs[seed]})
-		require.NoError(c.t, err)
-	}
 }
 
 // why runs the command's queries from a node's host, or from outside, and returns the incidents.
 func (c *faultyCluster) why(vantage int) ([]incident, error) {
+	s, err := c.survey(vantage)
+	return s.explain(), err
+}
+
+// survey runs the command's queries from a node's host, or from outside.
+func (c *faultyCluster) survey(vantage int) (*survey, error) {
 	s := newTestSurvey()
 	s.dial = func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) }
 	s.refusalDelay = c.refusalDelay
@@ -176,7 +233,7 @@ func (c *faultyCluster) why(vantage int) ([]incident, error) {
 	var addr string
 	c.change(func() { addr = c.addrs[(vantage+len(c.addrs))%len(c.addrs)] })
 	err := s.run(context.Background(), addr, nil, 0)
-	return s.explain(), err
+	return s, err
 }
 
 // A clusterFault begins a fault at the first numVictims nodes, and returns the function that ends
@@ -240,6 +297,55 @@ var (
 	losesMost = filters(func(from, _, tcp bool, r *rand.Rand) bool { return from && !tcp && r.IntN(100) < 80 })
 )
 
+// losesQuarter drops 25 % of the packets to and from the victims. A handshake fails only if its
+// retransmission is lost too.
+var losesQuarter = filters(func(from, to, tcp bool, r *rand.Rand) bool {
+	return (from || to) && r.IntN(4) == 0 && (!tcp || r.IntN(4) == 0)
+})
+
+// lags returns a fault that delays the victims' packets and handshakes by up to limit in each
+// direction, as a slow host does whose timers are still punctual.
+func lags(limit time.Duration) clusterFault {
+	return func(c *faultyCluster, numVictims int) func() {
+		c.change(func() {
+			c.delay = func(from, to int) time.Duration {
+				if !isVictim(from, numVictims) && !isVictim(to, numVictims) {
+					return 0
+				}
+				return time.Duration(c.rand.Int64N(int64(limit)))
+			}
+		})
+		return func() { c.change(func() { c.delay = nil }) }
+	}
+}
+
+func isVictim(node, numVictims int) bool { return node != externalHost && node < numVictims }
+
+var errNoDescriptors = os.NewSyscallError("socket", syscall.EMFILE)
+
+// lacksDescriptors makes the victims unable to dial and to accept. Their hosts still complete the
+// handshakes.
+func lacksDescriptors(c *faultyCluster, numVictims int) func() {
+	c.change(func() {
+		c.stuck = func(_, to int) bool { return isVictim(to, numVictims) }
+		c.dialError = func(from, _ int) error {
+			if isVictim(from, numVictims) {
+				return errNoDescriptors
+			}
+			return nil
+		}
+	})
+	return func() { c.change(func() { c.stuck, c.dialError = nil, nil }) }
+}
+
+// losesSegments is an MTU black hole at the victims: probes and handshakes pass, but data does not.
+func losesSegments(c *faultyCluster, numVictims int) func() {
+	c.change(func() {
+		c.stuck = func(from, to int) bool { return isVictim(from, numVictims) != isVictim(to, numVictims) }
+	})
+	return func() { c.change(func() { c.stuck = nil }) }
+}
+
 // faultTrial is a fault and what the why command may report about it.
 type faultTrial struct {
 	name             string
@@ -276,6 +382,10 @@ func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 		{"UDP blocked at 1 in 3", 3, 1, blocksUDP, 40, []string{"udp-blocked"}, true},
 		{"TCP blocked", 8, 1, blocksTCP, 120, []string{"tcp-blocked"}, true},
 		{"80% UDP loss", 8, 1, losesMost, 60, loss, false},
+		{"25% loss", 5, 1, losesQuarter, 200, []string{"loss", "tcp-blocked"}, false},
+		{"25% loss everywhere", 5, 5, losesQuarter, 200, []string{"loss", "tcp-blocked"}, false},
+		{"slow host", 5, 1, lags(time.Second), 60, []string{"loss", "udp-blocked"}, false},
+		{"very slow host", 5, 1, lags(4 * time.Second), 60, loss, false},
 	} {
 		t.Run(trial.name, func(t *testing.T) { synctest.Test(t, trial.run) })
 	}
@@ -328,13 +438,17 @@ func (trial faultTrial) run(t *testing.T) {
 }
 
 // check fails if an incident has a wrong cause or names a healthy node. A partition affects all
-// nodes.
+// nodes. Loss and delay can look like other faults, so the advice must then mention both.
 func (trial faultTrial) check(t *testing.T, when string, found []incident) {
 	for _, i := range found {
 		if i.Kind != "unknown" && !slices.Contains(trial.kinds, i.Kind) {
 			t.Errorf("%s: wrong cause %s: %s", when, i.Kind, i.Text)
 		} else if slices.Max(i.Nodes) >= faultyName(trial.numVictims) && trial.kinds[0] != "split" {
 			t.Errorf("%s: a healthy node is blamed: %s", when, i.Text)
+		}
+		mentionsBoth := strings.Contains(i.Advice, "packet loss") && strings.Contains(i.Advice, "load")
+		if trial.kinds[0] == "loss" && i.Kind != "unknown" && !mentionsBoth {
+			t.Errorf("%s: the advice omits the true cause: %s", when, i.Advice)
 		}
 	}
 }
@@ -390,4 +504,52 @@ func TestWhySeparatesFaultsInQuickSuccession(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The journals show only that connections failed, which a firewall is not alone in causing.
+func TestWhyDoesNotBlameFirewallForFailedConnections(t *testing.T) {
+	for cause, fault := range map[string]clusterFault{"file descriptors": lacksDescriptors, "MTU": losesSegments} {
+		t.Run(cause, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newFaultyCluster(t, 4)
+				fault(c, 1)
+				time.Sleep(4 * time.Minute)
+				found, err := c.why(externalHost)
+				require.NoError(t, err)
+				require.NotEmpty(t, found)
+				for _, i := range found { // a minute without a push/pull ends an incident
+					require.Equal(t, "tcp-blocked", i.Kind)
+					require.Contains(t, i.Nodes, faultyName(0))
+					require.Contains(t, i.Advice, cause)
+					require.Contains(t, i.Advice, "logs of the connecting nodes")
+				}
+			})
+		})
+	}
+}
+
+// A query can fail because of the host on which the command runs.
+func TestWhyReportsItsOwnDialError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFaultyCluster(t, 4)
+		exits(false, 0)(c, 1)
+		c.change(func() {
+			c.dialError = func(from, to int) error {
+				if to == 0 || from == externalHost && to == 1 {
+					return errNoDescriptors
+				}
+				return nil
+			}
+		})
+		time.Sleep(20 * time.Second)
+		s, err := c.survey(externalHost)
+		require.NoError(t, err)
+		var out strings.Builder
+		s.out = &out
+		found := s.explain()
+		s.printHeader(found)
+		require.Contains(t, out.String(), "n01 could not be reached from this host ("+errNoDescriptors.Error()+")")
+		require.Equal(t, []string{"unknown"}, kindsOf(found))
+		require.Contains(t, found[0].Text, errNoDescriptors.Error())
+	})
 }

@@ -96,7 +96,7 @@ func (ev *evidence) wasHealthy(name string, from, to time.Duration) bool {
 		return false
 	}
 	return !slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
-		restarted := e.reason == memberlist.ReasonRefused && m.hasJournal && m.startedAt > e.firstAt && m.startedAt < to
+		restarted := e.reason == memberlist.ReasonRefused && m.nextStart(e.firstAt) < to
 		return usedFallback(e) || e.at >= from && e.at <= to && (e.isAccusation() || e.isEnd() || restarted)
 	})
 }
@@ -127,7 +127,7 @@ func (ev *evidence) lossFaults() []*outage {
 		m := ev.member(o.name)
 		if stalled, stall := overlap(m.stalls, o.from, o.lastSeenAt); stalled > 3*ev.interval/2 {
 			o.kind, o.variant, o.lasted = kindSlow, variantNone, stall.lasted
-		} else if !m.ranSince(o.from) {
+		} else if !m.ranMostOf(o.from, o.lastSeenAt) {
 			o.kind, o.variant = kindUnknown, variantIntermittent
 		}
 	}

@@ -26,10 +26,18 @@ type incident struct {
 
 const (
 	crashAdvice   = "Check the application's log for a crash and the kernel log for an out-of-memory kill."
-	networkAdvice = "Check the network interface, switch port, routes and firewall of {its host|their hosts}."
-	udpAdvice     = "Allow UDP to and from the memberlist port in the host's firewall and along the path."
-	tcpAdvice     = "Allow TCP to the memberlist port in the host's firewall and along the path."
 	removedAdvice = "No action is needed, because {it is no longer a member|they are no longer members}."
+)
+
+// The advice for what is inferred from missing responses. Several causes fit each observation, and
+// journals do not record a node's errors, so the advice refers to the logs.
+const (
+	networkAdvice = "Check {its log|their logs} for errors in sending, and then the network interface, switch port, routes and " +
+		"firewall of {its host|their hosts}."
+	udpAdvice = "Either UDP is blocked, or packets are lost or handled too late. Check the nodes' logs for errors in sending, " +
+		"and then the firewalls, packet loss and MTU along the path, and the load of the hosts."
+	tcpAdvice = "The logs of the connecting nodes have the error. Possible causes are a lack of file descriptors at either end, " +
+		"an MTU black hole, packet loss, an overloaded process, and a firewall that blocks the memberlist port."
 )
 
 // The sentences about rejected certificates, which doctor uses too.
@@ -89,7 +97,8 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"Check whether the host was suspended, migrated or out of memory or CPU at that time, or whether the process was stopped."},
 	{kindFrozen, variantHung}: {
 		"WHO {is|are} STATE; {its host accepts|their hosts accept} connections, but the {process does|processes do} not respond",
-		"Check whether the process is stopped or starved of CPU. If it is neither, restart it."},
+		"The process may be stopped, starved of CPU or out of file descriptors, or the path may lose packets. " +
+			"Check its state and its log before you restart it."},
 	{kindSlow, variantNone}: {
 		"WHO stalled repeatedly, for LASTED in total",
 		"The process probably gets too little CPU time. Raise the container's CPU limit, or move other work off the host."},
@@ -98,7 +107,8 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		networkAdvice + " If they work, check whether the other members were down."},
 	{kindOneWay, variantNone}: {
 		"WHO received packets from other members, but got no response to {its|their} own for LASTED",
-		"Outgoing packets are probably being dropped. Check the firewall and the routes from {its host|their hosts} to the other members."},
+		"Outgoing packets are probably being dropped or delayed. Check {its log|their logs} for errors in sending, " +
+			"and then the load of {its host|their hosts} and the firewall, routes and packet loss toward the other members."},
 	{kindSplit, variantNone}: {
 		"The cluster was partitioned, with ONESIDE on one side and OTHERSIDE on the other",
 		"Check the switches, routes and firewalls between the two sides."},
@@ -111,14 +121,13 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindTCPBlocked, variantLink}: {
 		"TCP connections between WHO failed, although they kept responding to probes", tcpAdvice},
 	{kindTCPBlocked, variantOutgoing}: {
-		"WHO could not open TCP connections to other members, although probes kept succeeding",
-		"Allow outgoing TCP from {its host|their hosts} to the memberlist port of the other members."},
+		"TCP connections from WHO to other members failed, although probes kept succeeding", tcpAdvice},
 	{kindLoss, variantNone}: {
 		"Packets between WHO and other members were lost or delayed",
-		"Check {its host|their hosts} for packet loss and a saturated network."},
+		"Check {its host|their hosts} for packet loss, a saturated network and a high load."},
 	{kindLoss, variantLink}: {
 		"Packets between WHO were lost or delayed",
-		"Check their hosts and the path between them for packet loss."},
+		"Check their hosts for a high load, and the path between them for packet loss."},
 	{kindUnknown, variantUnreachable}: {
 		"WHO {is|are} STATE and unreachable from this host",
 		"The cause is unknown. Check whether {its host is|their hosts are} running, and whether the network is partitioned."},
@@ -246,9 +255,9 @@ func (ev *evidence) timeline(group []*outage, fill func(string) string, now time
 	case phaseSurvived:
 		parts = []string{h.survivalText(), h.ongoingText()}
 	case phaseSuspect:
-		parts = []string{h.suspicionText()}
+		parts = []string{h.suspicionText(), ev.dialErrorText(group)}
 	default:
-		parts = []string{h.deathText(), ev.priorStallText(group), h.rejoinText()}
+		parts = []string{h.deathText(), ev.priorStallText(group), h.rejoinText(), ev.dialErrorText(group)}
 	}
 	for _, part := range parts {
 		if part != "" {
@@ -373,6 +382,21 @@ func (ev *evidence) priorStallText(group []*outage) string {
 		return ""
 	}
 	return "In the preceding minute it had stalled for " + roundedText(stalled)
+}
+
+// dialErrorText returns a sentence with the system's errors if the group's members were unreachable
+// from this host, and otherwise "". Such an error may be this host's own.
+func (ev *evidence) dialErrorText(group []*outage) string {
+	texts := make(map[string]bool)
+	for _, o := range group {
+		if text := ev.member(o.name).dialError; text != "" && o.variant == variantUnreachable {
+			texts[text] = true
+		}
+	}
+	if len(texts) == 0 {
+		return ""
+	}
+	return "This command could not connect (" + strings.Join(sortedKeys(texts), "; ") + ")"
 }
 
 // sides returns the two sides of a partition: a member and those that declared it dead are on

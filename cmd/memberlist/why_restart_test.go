@@ -1,0 +1,232 @@
+package main
+
+// This file tests what the why command finds in the saved journals of earlier processes.
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// journalPath returns the path of a node's journal file.
+func (c *faultyCluster) journalPath(node int) string {
+	return filepath.Join(c.dir, faultyName(node)+".journal")
+}
+
+// closeNode stops a node's process gracefully.
+func (c *faultyCluster) closeNode(node int) {
+	_ = c.nodes[node].Close() // the leave fails if the node is isolated
+}
+
+// killNode stops a node's process without a leave, and without a final write of its journal.
+func (c *faultyCluster) killNode(node int) {
+	synctest.Wait()
+	saved, err := os.ReadFile(c.journalPath(node))
+	require.NoError(c.t, err)
+	require.NoError(c.t, c.nodes[node].Shutdown())
+	require.NoError(c.t, os.WriteFile(c.journalPath(node), saved, 0o600))
+}
+
+// restartAll stops and starts one node after the other.
+func (c *faultyCluster) restartAll(stop func(node int)) {
+	for node := range c.nodes {
+		stop(node)
+		c.create(node, 0)
+		time.Sleep(2 * time.Second)
+	}
+}
+
+// savedTrials are faults whose cause must survive restarts.
+var savedTrials = []faultTrial{
+	{name: "halves", size: 6, numVictims: 3, fault: partitions, seconds: 60, kinds: []string{"split"}},
+	{name: "minority", size: 7, numVictims: 2, fault: partitions, seconds: 60, kinds: []string{"split"}},
+	{name: "isolation", size: 5, numVictims: 1, fault: isolates, seconds: 40, kinds: []string{"cut-off"}},
+	{name: "one-way", size: 5, numVictims: 1, fault: mutes, seconds: 40, kinds: []string{"one-way"}},
+	{name: "UDP blocked", size: 5, numVictims: 1, fault: blocksUDP, seconds: 40, kinds: []string{"udp-blocked"}},
+	{name: "TCP blocked", size: 5, numVictims: 1, fault: blocksTCP, seconds: 150, kinds: []string{"tcp-blocked"}},
+	{name: "hang", size: 5, numVictims: 1, fault: hangs, seconds: 20, kinds: []string{"restarted"}},
+	{name: "quick restart", size: 3, numVictims: 1, fault: exits(false, 0), seconds: 3, kinds: []string{"restarted"}},
+	{name: "move", size: 5, numVictims: 1, fault: exits(false, 1), seconds: 1, kinds: []string{"moved"}},
+}
+
+// requireCause queries the cluster, and checks that an incident that began before the given time
+// has the trial's cause for each victim. Apart from leaves and restarts, there must be no other
+// kind of incident.
+func (trial faultTrial) requireCause(t *testing.T, c *faultyCluster, before time.Time) []incident {
+	t.Helper()
+	found, err := c.why(externalHost)
+	require.NoError(t, err)
+	require.Subset(t, append([]string{"left", "restarted"}, trial.kinds...), kindsOf(found), "%+v", found)
+	causes := slices.DeleteFunc(slices.Clone(found), func(i incident) bool { return i.Kind != trial.kinds[0] || !i.From.Before(before) })
+	var explained []string
+	for _, i := range causes {
+		explained = append(explained, i.Nodes...)
+	}
+	for node := range trial.numVictims {
+		require.Contains(t, explained, faultyName(node), "%+v", found)
+	}
+	return causes
+}
+
+func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
+	t.Parallel()
+	for _, trial := range savedTrials {
+		t.Run(trial.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newSavingCluster(t, trial.size, t.TempDir())
+				end := trial.fault(c, trial.numVictims)
+				time.Sleep(time.Duration(trial.seconds) * time.Second)
+				end()
+				time.Sleep(20 * time.Second)
+				restartedAt := time.Now()
+				trial.requireCause(t, c, restartedAt)
+				for _, stop := range []func(int){c.killNode, c.closeNode, c.killNode} {
+					c.restartAll(stop)
+					time.Sleep(15 * time.Second)
+					trial.requireCause(t, c, restartedAt)
+				}
+			})
+		})
+	}
+}
+
+// An operator restarts a member that was declared dead, although its network is at fault.
+func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
+	t.Parallel()
+	for _, trial := range savedTrials[:2] {
+		for name, how := range map[string]struct {
+			stop       func(*faultyCluster, int)
+			after      time.Duration // since the fault began
+			startsLate bool          // after the fault has ended
+		}{
+			"closed early":            {(*faultyCluster).closeNode, 16 * time.Second, false},
+			"closed and started late": {(*faultyCluster).closeNode, 45 * time.Second, true},
+			"killed":                  {(*faultyCluster).killNode, 45 * time.Second, false},
+		} {
+			t.Run(trial.name+"/"+name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := newSavingCluster(t, trial.size, t.TempDir())
+					end := trial.fault(c, trial.numVictims)
+					time.Sleep(how.after)
+					stoppedAt := time.Now()
+					how.stop(c, 0)
+					if !how.startsLate {
+						c.create(0, 0)
+					}
+					time.Sleep(20 * time.Second)
+					end()
+					if how.startsLate {
+						time.Sleep(20 * time.Second)
+						c.create(0, 0)
+					}
+					time.Sleep(time.Minute)
+					found := trial.requireCause(t, c, stoppedAt)
+					if trial.kinds[0] == "split" {
+						var names []string
+						for node := range trial.size {
+							names = append(names, faultyName(node))
+						}
+						require.Contains(t, found[0].Text, " "+joinNames(names[:trial.numVictims])+" on ")
+						require.Contains(t, found[0].Text, " "+joinNames(names[trial.numVictims:])+" on ")
+					}
+				})
+			})
+		}
+	}
+}
+
+// The member stalls, rejoins and leaves. Its next process misjudges the age of the saved journal.
+func TestWhyFindsStallSavedUnderWrongClock(t *testing.T) {
+	for _, clockError := range []time.Duration{0, time.Minute, time.Hour, 53 * 365 * 24 * time.Hour} {
+		s := newScenario("a", "b", "x")
+		s.add("x", journalEntry{about: "x", firstAt: at(-100), at: at(-100), from: memberlist.StateDead})
+		s.dies("x", 0, 20, "a", "b")
+		s.observe("x", 20, 28, memberlist.ReasonPaused, "x", "")
+		for by := range s {
+			s.add(by, journalEntry{
+				about: "x", firstAt: at(90), at: at(90), incarnation: 2, reason: memberlist.ReasonLeft, to: memberlist.StateLeft,
+			})
+		}
+		s["x"].startedAt = at(100)
+		for i := range s["x"].entries {
+			s["x"].entries[i].firstAt -= clockError
+			s["x"].entries[i].at -= clockError
+		}
+		found := s.explain()
+		require.Equal(t, []string{"frozen", "left"}, kindsOf(found), clockError)
+		require.Equal(t, noon.Add(-8*time.Second), found[0].From, clockError)
+	}
+}
+
+// setSavedAt changes the wall time in a node's journal file.
+func (c *faultyCluster) setSavedAt(node int, at time.Time) {
+	saved, err := os.ReadFile(c.journalPath(node))
+	require.NoError(c.t, err)
+	fields := strings.SplitN(string(saved), " ", 5) // "memberlist journal 1 TIME CHECKSUM"
+	fields[3] = strconv.FormatInt(at.UnixMilli(), 10)
+	require.NoError(c.t, os.WriteFile(c.journalPath(node), []byte(strings.Join(fields, " ")), 0o600))
+}
+
+func TestWhyKeepsCauseSavedUnderWrongClock(t *testing.T) {
+	t.Parallel()
+	trial := faultTrial{size: 5, numVictims: 1, fault: isolates, kinds: []string{"cut-off"}}
+	for name, how := range map[string]struct {
+		stop  func(*faultyCluster, int)
+		years int // by which the clock of the first process is ahead
+	}{
+		"closed in the past":   {(*faultyCluster).closeNode, -27},
+		"killed in the past":   {(*faultyCluster).killNode, -27},
+		"closed in the future": {(*faultyCluster).closeNode, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newSavingCluster(t, trial.size, t.TempDir())
+				beganAt := time.Now()
+				end := trial.fault(c, trial.numVictims)
+				time.Sleep(20 * time.Second)
+				end()
+				time.Sleep(20 * time.Second)
+				how.stop(c, 0)
+				c.setSavedAt(0, time.Now().AddDate(how.years, 0, 0))
+				time.Sleep(time.Second)
+				c.create(0, 0)
+				time.Sleep(20 * time.Second)
+				found := trial.requireCause(t, c, time.Now())
+				require.Len(t, found, 1)
+				require.WithinDuration(t, beganAt, found[0].From, 15*time.Second)
+			})
+		})
+	}
+}
+
+// A host reboots without its clock, so its saved entries seem to end just before the new start.
+func TestWhyFindsCrashAfterClockWasSetBack(t *testing.T) {
+	s := newScenario("a", "b", "x")
+	s.dies("x", 0, 60, "a", "b")
+	s["x"].startedAt = at(59)
+	s.add("x", journalEntry{about: "x", firstAt: at(-100), at: at(-100), from: memberlist.StateDead})
+	s.add("x", journalEntry{about: "b", firstAt: at(55), at: at(55), from: memberlist.StateDead})
+	require.Equal(t, []string{"restarted"}, kindsOf(s.explain()))
+}
+
+// Only the member's own journal tells packet loss from stalls, and a saved journal does so too.
+func TestWhyFindsLossInSavedJournal(t *testing.T) {
+	s := newScenario("a", "b", "c", "x")
+	s.add("x", journalEntry{about: "x", firstAt: at(-100), at: at(-100), from: memberlist.StateDead})
+	for i := range 6 {
+		accuser := "abc"[i%3:][:1]
+		s.suspects("x", accuser, float64(7*i+1), 1)
+		s.observe("x", float64(7*i+2), 0, memberlist.ReasonDenied, "x", accuser)
+	}
+	s["x"].startedAt = at(100)
+	require.Equal(t, []string{"loss"}, kindsOf(s.explain()))
+}
