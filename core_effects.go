@@ -4,7 +4,6 @@ package memberlist
 // events, log lines and counts.
 
 import (
-	"log/slog"
 	"net"
 	"net/netip"
 	"time"
@@ -40,12 +39,12 @@ func (fx *effects) pushPull(n *Node) { fx.openStream(streamTask{kind: streamPush
 
 // log queues a log line. It takes the same arguments as logger.write.
 func (fx *effects) log(e *logEvent, values ...any) {
-	fx.logs = append(fx.logs, loggedEvent{e, e.level, values, callerPC(1)})
+	fx.logs = append(fx.logs, loggedEvent{e, false, values, callerPC(1)})
 }
 
-// logAt is like log, for events whose level depends on the circumstances.
-func (fx *effects) logAt(level slog.Level, e *logEvent, values ...any) {
-	fx.logs = append(fx.logs, loggedEvent{e, level, values, callerPC(1)})
+// logRoutineIf is like log, but lowers the line to debug level if isRoutine is set.
+func (fx *effects) logRoutineIf(isRoutine bool, e *logEvent, values ...any) {
+	fx.logs = append(fx.logs, loggedEvent{e, isRoutine, values, callerPC(1)})
 }
 
 // isEmpty reports whether there is no work for the shell.
@@ -207,10 +206,10 @@ const (
 
 // loggedEvent is a log line that the core wants the shell to write.
 type loggedEvent struct {
-	event  *logEvent
-	level  slog.Level
-	values []any
-	pc     uintptr // the call site in the core, because the shell writes the line later
+	event     *logEvent
+	isRoutine bool // the line is written at debug level
+	values    []any
+	pc        uintptr // the call site in the core, because the shell writes the line later
 }
 
 // roundTrip describes a direct ack that arrived in time. It is reported to the PingDelegate.

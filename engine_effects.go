@@ -34,7 +34,7 @@ func (r *effectRunner) run(fx *effects) {
 	}
 	r.outbound.sendAll(fx.packets)
 	for _, l := range fx.logs { // after the packets, because the log output may block briefly
-		r.log.emit(l.level, l.event, l.values, l.pc)
+		r.log.emit(l.event.levelFor(l.isRoutine), l.event, l.values, l.pc)
 	}
 	for _, done := range fx.signals { // after the packets, because a waiter may call Shutdown
 		close(done)

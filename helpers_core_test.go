@@ -196,7 +196,7 @@ func (c *testCore) takePackets() []string {
 func (c *testCore) takeLogs(level slog.Level) []string {
 	var list []string
 	for _, l := range c.fx.logs {
-		if l.level == level && l.event != membersChanged {
+		if l.event.levelFor(l.isRoutine) == level && l.event != membersChanged {
 			list = append(list, l.event.formatLine(l.values))
 		}
 	}

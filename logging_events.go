@@ -39,6 +39,14 @@ func newLogEvent(level slog.Level, kind, format string, names ...string) *logEve
 	return &logEvent{level, kind, format, names}
 }
 
+// levelFor returns the level of a line of the event, which is debug if the occasion is routine.
+func (e *logEvent) levelFor(isRoutine bool) slog.Level {
+	if isRoutine {
+		return slog.LevelDebug
+	}
+	return e.level
+}
+
 // formatLine returns the event's classic line for values, escaped and without the level prefix.
 func (e *logEvent) formatLine(values []any) string {
 	if e.format != "" {
