@@ -679,6 +679,20 @@ func TestHandoverKeepsWritesThatGossipMissed(t *testing.T) {
 	}
 }
 
+// The value is too large for a broadcast, so only the handover can spread it.
+func TestHandoverSendsStateToThreeMembers(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		m := c.grow(4, maps.add, noPushPull)[0]
+		c.network.SetLatency(time.Millisecond, 0)
+		require.NoError(t, maps[0].Set("key", strings.Repeat("v", 2000)))
+		require.NoError(t, m.Close())
+		for _, data := range maps[1:] {
+			require.Equal(t, 1, data.Len())
+		}
+	})
+}
+
 func TestHandoverKeepsWritesThatRaceWithClose(t *testing.T) {
 	for _, size := range []int{10, 2000} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {

@@ -1,6 +1,6 @@
 package test
 
-// This file tests what becomes of the queued broadcasts after Leave has timed out.
+// This file tests what becomes of the data after Leave has timed out.
 
 import (
 	"fmt"
@@ -104,4 +104,20 @@ func TestLeaveTimeoutSavesBroadcastsDuringOutage(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The value is too large for a broadcast, so only the user state can carry it.
+func TestCloseAfterFailedLeaveHandsOverState(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		m := c.grow(2, maps.add, noPushPull)[0]
+		c.network.Partition([]string{"n1"})
+		require.NoError(t, maps[0].Set("key", strings.Repeat("v", 2000)))
+		require.ErrorIs(t, m.Leave(time.Second), memberlist.ErrTimeout)
+		require.Zero(t, maps[1].Len())
+
+		c.network.Heal()
+		require.NoError(t, m.Close())
+		require.Equal(t, 1, maps[1].Len())
+	})
 }
