@@ -3,6 +3,7 @@ package simnet
 // This file defines what the models of the applications' own transports have in common.
 
 import (
+	"cmp"
 	"io"
 	"net"
 	"time"
@@ -16,9 +17,9 @@ type Carrier interface {
 	Streams() <-chan net.Conn
 }
 
-// listenBacklog is the accept backlog of a Go listener on Linux (net.core.somaxconn). A carrier
-// that opens a connection for each packet would fill a smaller backlog during a short stall.
-const listenBacklog = 4096
+// defaultCarrierBacklog is the accept backlog of a Go listener on current Linux (net.core.somaxconn).
+// A carrier that opens a connection for each packet would fill a smaller one during a short stall.
+const defaultCarrierBacklog = 4096
 
 // demultiplexer separates the incoming connections that carry packets from the library's streams.
 type demultiplexer struct {
@@ -29,7 +30,7 @@ type demultiplexer struct {
 func newDemultiplexer(e *Endpoint) demultiplexer {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
-	e.accept = make(chan net.Conn, listenBacklog)
+	e.accept = make(chan net.Conn, cmp.Or(e.net.conditions.AcceptBacklog, defaultCarrierBacklog))
 	return demultiplexer{endpoint: e, streams: make(chan net.Conn)}
 }
 

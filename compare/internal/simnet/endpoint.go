@@ -4,6 +4,7 @@ package simnet
 
 import (
 	"bytes"
+	"cmp"
 	"hash/fnv"
 	"math/rand/v2"
 	"net"
@@ -87,9 +88,8 @@ type heldPacket struct {
 	peer *Endpoint
 }
 
-// acceptBacklog is the maximum number of streams waiting to be accepted. Further connection
-// attempts get no response.
-const acceptBacklog = 128
+// defaultAcceptBacklog is the accept backlog of a Go listener on Linux before version 5.4.
+const defaultAcceptBacklog = 128
 
 func newEndpoint(n *Network, addr netip.AddrPort) *Endpoint {
 	hash := fnv.New64a()
@@ -103,7 +103,7 @@ func newEndpoint(n *Network, addr netip.AddrPort) *Endpoint {
 		udp:      net.UDPAddrFromAddrPort(addr),
 		tcp:      net.TCPAddrFromAddrPort(addr),
 		position: [2]float64{place.Float64(), place.Float64()},
-		accept:   make(chan net.Conn, acceptBacklog),
+		accept:   make(chan net.Conn, cmp.Or(n.conditions.AcceptBacklog, defaultAcceptBacklog)),
 		done:     make(chan struct{}),
 		stallEnd: sync.NewCond(&n.mu),
 		uplink:   link{bandwidth: n.conditions.Bandwidth},

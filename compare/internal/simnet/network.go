@@ -38,6 +38,9 @@ type Conditions struct {
 	// SocketQueue is the number of packets that a socket holds before it drops new arrivals. 0
 	// means DefaultSocketQueue.
 	SocketQueue int
+	// AcceptBacklog is the number of streams that can wait to be accepted. Further connection
+	// attempts do not get a response. 0 means 128, or 4,096 for the carriers of ckit and dskit.
+	AcceptBacklog int
 }
 
 // DefaultSocketQueue is about the number of packets that fit into the usual receive buffer of

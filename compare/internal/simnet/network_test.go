@@ -526,6 +526,19 @@ func TestStallBlocksStreams(t *testing.T) {
 	})
 }
 
+func TestDialTimesOutIfAcceptBacklogIsFull(t *testing.T) {
+	for backlog, capacity := range map[int]int{0: 128, 200: 200} {
+		inNetwork(t, Conditions{AcceptBacklog: backlog}, 2, func(t *testing.T, _ *Network, b []*receiver) {
+			for range capacity {
+				_, err := b[0].Dial(b[1].Addr().String(), time.Second)
+				require.NoError(t, err)
+			}
+			_, err := b[0].Dial(b[1].Addr().String(), time.Second)
+			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+		})
+	}
+}
+
 func TestStreamWriteFailsAfterPeerCloses(t *testing.T) {
 	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
