@@ -17,7 +17,7 @@ SEED     := $(shell date +%s)
 
 .PHONY: record record-simulated record-real page
 .PHONY: help compare compare-frontier compare-scale compare-data compare-profiles hostile
-.PHONY: search search-ci search-record
+.PHONY: search search-ci
 .PHONY: bench-quick bench-compare bench-against bench-idle profile
 .PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
 
@@ -70,13 +70,10 @@ hostile: ## * hostile input
 search: ## look for violations of the guarantees in N=1000 random plans from seed FIRST=1; FLAGS='-out results' records it
 	$(GO) run ./sim/cmd/search -n $(N) -first $(FIRST) $(FLAGS)
 
-# A run also depends on chance, so only a violation that recurs is a failure. The comparisons with other
-# versions and new seeds are left to the nightly run.
+# A time bound or accuracy can fail by chance, so -recur replays such a violation first. The comparisons
+# with other versions and new seeds are left to the nightly run.
 search-ci: ## examine the corpus and a fixed series of plans, and stop at the first failure; takes 150 s of CPU time
 	$(GO) run ./sim/cmd/search -corpus $(CORPUS) -n 400 -against none -recur -failfast -shrink 0 $(FLAGS)
-
-search-record: ## update the ranges of the corpus after an intended change of behavior; takes 4 minutes of CPU time
-	$(GO) run ./sim/cmd/search -corpus $(CORPUS) -n 0 -record -recur $(FLAGS)
 
 # Benchmarks, which need an otherwise idle machine
 

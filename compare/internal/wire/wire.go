@@ -15,7 +15,6 @@ import (
 // Message types (W5).
 const (
 	ping          = 0
-	indirectPing  = 1
 	ack           = 2
 	suspect       = 3
 	alive         = 4
@@ -25,8 +24,6 @@ const (
 	user          = 8
 	compressed    = 9
 	encrypted     = 10
-	nack          = 11
-	checksum      = 12
 	errorResponse = 13
 	label         = 244
 )

@@ -50,7 +50,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 14, steps: drawFaultDuringLeave, excluded: "Mixed",
+		weight: 18, steps: drawFaultDuringLeave, excluded: "Mixed",
 		dimensions: []dimension{
 			{"App", 0.9, "queue queue map reconcile"},
 			{"Nodes", 1, "2 2 3 3 3 4 5"},
@@ -72,7 +72,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 6, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
+		weight: 14, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "2 3 5 5 8"},
@@ -82,11 +82,19 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 16, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
+		weight: 20, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
 		dimensions: []dimension{
 			{"Nodes", 1, "4 4 5 6 8 12"},
 			{"LastWrites", 0.8, "1 3"},
 			{"LeaveTimeout", 0.8, "10s"},
+			shortPaths,
+		},
+	},
+	{
+		weight: 16, steps: drawPacketFilter, excluded: unsound + "Host Preset Bandwidth",
+		dimensions: []dimension{
+			{"Nodes", 1, "2 3 3 4 5 8"},
+			{"Host", 0.5, "serf custom"},
 			shortPaths,
 		},
 	},
@@ -128,8 +136,14 @@ func drawLongFault(d stepDrawer) []Step {
 }
 
 // drawFaultDuringLeave returns a leave, and a fault of that node or of its peers that begins
-// shortly before the call or during it.
+// shortly before the call or during it. Sometimes the fault ends before a second call.
 func drawFaultDuringLeave(d stepDrawer) []Step {
+	if d.setup.hasDelegate() && d.IntN(4) == 0 {
+		st := drawLeaveAndClose(d)
+		st.Kind = stepLeaveAndClose
+		st.Node = d.node()
+		return []Step{st}
+	}
 	leave := Step{Kind: stepStop, At: 5 * time.Second, Node: d.node(), Exit: exitLeave}
 	lead := pick(d.Rand, between(d.Rand, 0, 4*time.Second), between(d.Rand, -20*time.Millisecond, 50*time.Millisecond))
 	fault := Step{
@@ -173,4 +187,10 @@ func drawGroupRestart(d stepDrawer) []Step {
 		Kind: stepRestart, For: pick(d.Rand, time.Second, 3*time.Second, 3*time.Second, 10*time.Second),
 		Node: d.node(), Count: 2 + d.IntN(max(1, d.setup.Nodes/2-1)), Exit: d.exit(), Return: returnTogether,
 	}}
+}
+
+// drawPacketFilter returns a filter that drops the datagrams of a node for longer than a suspicion
+// lasts.
+func drawPacketFilter(d stepDrawer) []Step {
+	return []Step{{Kind: stepBlockPackets, For: d.setup.maxSuspicion() + d.outage(), Node: d.node()}}
 }

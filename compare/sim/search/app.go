@@ -110,15 +110,13 @@ func (s *simulation) ackPayloadOf(name string) []byte {
 	return []byte(strings.Repeat(name, s.setup.AckSize)[:s.setup.AckSize])
 }
 
-func (a *app) notifyPingComplete(from string, rtt time.Duration, payload []byte) {
+func (a *app) notifyPingComplete(from string, _ time.Duration, payload []byte) {
 	s := a.sim
 	a.beginCallback("NotifyPingComplete")
-	s.activity.add("sum of reported round trips, s", rtt.Seconds())
 	// An ack lacks the payload if AckPayload is slow, and the ack of a twin always does.
 	if len(payload) > 0 && !bytes.Equal(payload, s.ackPayloadOf(from)) {
 		s.locked(func() { a.recordBreach("gets the ack payload %.20q from %s", payload, from) })
 	}
-	s.activity.add("bytes of ack payloads", float64(len(payload)))
 	a.work(s.setup.PingCompleteDelay)
 }
 
@@ -166,6 +164,13 @@ func (a *app) metadata() string {
 	}
 	meta := fmt.Sprintf("life %d, update %d", a.life, a.numUpdates)
 	return meta + strings.Repeat(".", max(0, a.sim.setup.MetaSize-len(meta)))
+}
+
+// isDescribedBy reports whether a member is this process. Only the metadata distinguishes it from a
+// predecessor at the same address.
+func (a *app) isDescribedBy(m node.Member) bool {
+	hasLife := a.sharer == nil || strings.HasPrefix(m.Meta, fmt.Sprintf("life %d,", a.life))
+	return m.Name == a.process.Name && m.Addr == a.process.Addr.String() && hasLife
 }
 
 // NodeMeta implements Delegate.

@@ -4,7 +4,6 @@ package search
 
 import (
 	"bytes"
-	"fmt"
 	"slices"
 	"sync"
 )
@@ -95,14 +94,14 @@ func (d *delegate) receiveWrite(msg []byte) (w *write, isNew bool) {
 	return w, isNew
 }
 
-func (d *delegate) LocalState(isJoin bool) []byte {
-	d.beginCallback(Metric(fmt.Sprintf("LocalState(%t)", isJoin)))
+func (d *delegate) LocalState(bool) []byte {
+	d.beginCallback("LocalState")
 	d.work(d.sim.setup.LocalStateDelay)
 	return d.save()
 }
 
-func (d *delegate) MergeRemoteState(state []byte, isJoin bool) {
-	d.beginCallback(Metric(fmt.Sprintf("MergeRemoteState(%t)", isJoin)))
+func (d *delegate) MergeRemoteState(state []byte, _ bool) {
+	d.beginCallback("MergeRemoteState")
 	d.work(d.sim.setup.MergeDelay)
 	d.load(state)
 }

@@ -1,6 +1,6 @@
 package search
 
-// This file implements the assumptions and the time formulas of docs/reference/guarantees.md.
+// This file implements the assumptions and the time formulas of bounds.md.
 
 import (
 	"math"

@@ -27,6 +27,11 @@ const (
 	callForget      callKind = "Forget"
 )
 
+var callKinds = []callKind{
+	callJoin, callLeave, callClusterStop, callShutdown, callUpdate, callReliable, callBestEffort, callPing,
+	callWaitSettled, callSync, callForget,
+}
+
 // call is a call of a library method.
 type call struct {
 	span
@@ -40,6 +45,7 @@ type call struct {
 	deliveredAt   time.Duration // when it last did
 	followsJoin   bool          // the caller has just joined the receiver of the message
 	timeout       time.Duration // the argument of Leave
+	isClose       bool          // Leave is called through Close
 	lastWrites    []*write      // the writes just before Leave
 	numKnown      int           // the number of writes that all peers had when WaitSettled was called
 	lacking       knowledge     // what the caller lacked when WaitSettled returned

@@ -16,9 +16,8 @@ func (a *app) recordBreach(format string, args ...any) {
 	}
 }
 
-// beginCallback records a call of the application by the library.
-func (a *app) beginCallback(name Metric) {
-	a.sim.activity.add("calls of "+name, 1)
+// beginCallback records a breach if the library calls the application after Shutdown.
+func (a *app) beginCallback(name string) {
 	a.sim.locked(func() {
 		if a.shutDownAt < a.sim.Net.Now() {
 			a.recordBreach("gets a call of %s after Shutdown", name)

@@ -1,6 +1,7 @@
 package search
 
-// This file checks guarantee 14, which says that nodes with slow links do not delay the others.
+// This file checks guarantee 14, which says that nodes with slow links do not delay the others, and
+// that Join succeeds on a slow link.
 
 import (
 	"slices"
@@ -170,4 +171,25 @@ func (s *simulation) awaitFastReplicas() {
 		s.advance(time.Second)
 	}
 	s.expectWithin(checkSlowPeerSpread, s.Net.Now()-began, bound, "the convergence of the fast replicas (%s)", missing)
+}
+
+// checkJoinOnSlowLink checks that a call to Join succeeds however long the user state takes, if the
+// links of its nodes have no other fault than their rate.
+func (s *simulation) checkJoinOnSlowLink(c *call) {
+	const minBandwidth = 128_000
+	su := s.setup
+	// ckit ends every stream after TCPTimeout, whatever its progress.
+	keepsStreams := su.Host != hostCkit && !su.stallsStreams()
+	if su.narrowestBandwidth() < minBandwidth || !keepsStreams || !su.isLossless() || s.isMixed() || s.plan.isForged() {
+		return
+	}
+	hasOtherFault := s.history.hasFault(c.span, func(f *fault) bool { return f.class != saturation && f.class != absence })
+	hasGone := func(p *process) bool { return s.history.isAbsent(p.Number, span{c.from + 1, c.to}) }
+	seeds := slices.DeleteFunc(slices.Clone(c.peers), hasGone) // Join succeeds if any seed does
+	if hasOtherFault || hasGone(c.caller) || len(seeds) == 0 {
+		return
+	}
+	hasFreeLink := func(p *process) bool { return s.history.isUndisturbed(p.Number, c.span) }
+	s.couldFailIf(checkSlowJoin, !hasFreeLink(c.caller) || !slices.ContainsFunc(seeds, hasFreeLink))
+	s.expect(checkSlowJoin, c.err == nil, "%s returns %v", c, c.err)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // Check is one claim of a guarantee, which docs/reference/guarantees.md states under the same
-// number and name.
+// number and name. bounds.md has its assumptions.
 type Check string
 
 // The checks of the guarantees.
@@ -52,11 +52,21 @@ const (
 // The checks that do not belong to a guarantee.
 const (
 	checkCallbacks      Check = "Rules for callbacks"
-	checkActivity       Check = "Activity within the recorded ranges"
+	checkSlowJoin       Check = "Join succeeds on a slow link"
+	checkFilter         Check = "A member behind a UDP filter stays alive"
 	checkCompletes      Check = "No panic, hang or leaked goroutine"
 	checkBeatsReference Check = "Not worse than v0.7.0"
 	checkBeatsRelease   Check = "Not worse than the baseline commit"
 )
+
+// The checks that apply only to the plans of the corpus.
+const (
+	checkNoDeaths      Check = "Corpus: no deaths"
+	checkNoFailedCalls Check = "Corpus: no failed calls"
+	checkNoLostWrites  Check = "Corpus: no lost writes"
+)
+
+var corpusChecks = []Check{checkNoDeaths, checkNoFailedCalls, checkNoLostWrites}
 
 // Checks lists all checks.
 var Checks = []Check{
@@ -67,16 +77,16 @@ var Checks = []Check{
 	checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
 	checkSettledKnows, checkSettledTime, checkConvergence, checkLimits, checkIdle,
 	checkSlowPeerJoin, checkSlowPeerReliable, checkSlowPeerSpread, checkSlowPeerLeave,
-	checkCallbacks, checkActivity, checkCompletes, checkBeatsReference, checkBeatsRelease,
+	checkCallbacks, checkSlowJoin, checkFilter, checkCompletes, checkBeatsReference, checkBeatsRelease,
+	checkNoDeaths, checkNoFailedCalls, checkNoLostWrites,
 }
 
 // Outcome is the result of a run.
 type Outcome struct {
 	Verdicts     map[Check]*Verdict // only of the checks that applied
 	Measurements map[Metric]Measurement
-	Activity     map[Metric]float64 // nil unless Job.MeasuresActivity is set
-	NodeTime     time.Duration      // the virtual time for which the processes ran, in total
-	IsCutShort   bool               // the run has reached the limit of its cost
+	NodeTime     time.Duration // the virtual time for which the processes ran, in total
+	IsCutShort   bool          // the run has reached the limit of its cost
 }
 
 func newOutcome() Outcome {
@@ -88,8 +98,27 @@ type Verdict struct {
 	// CouldFail is set if the run had the situation that the check is about, such as a crash for
 	// the check of detection. A check also applies to other runs, but passes them trivially.
 	CouldFail bool
-	Violation string  // describes the first violation; empty if there was none
-	BoundUsed float64 // the largest fraction of a bound that was needed
+	Violation *Violation // the first one that is not due to chance, or else the first; nil if none
+	BoundUsed float64    // the largest fraction of a bound that was needed
+}
+
+// Violation describes how a run has failed a check.
+type Violation struct {
+	Description string
+	Seed        uint64 // of the run
+
+	// MayBeChance is set for a time bound or a claim of accuracy, which hold only with high
+	// probability because probes and gossip are random. It is never set for lost data.
+	MayBeChance bool
+}
+
+// add records a violation, unless one is known that weighs as much. It reports whether it did.
+func (v *Verdict) add(violation Violation) bool {
+	if v.Violation != nil && (violation.MayBeChance || !v.Violation.MayBeChance) {
+		return false
+	}
+	v.Violation = &violation
+	return true
 }
 
 // verdict records that a check has applied, and returns its verdict.
@@ -103,8 +132,8 @@ func (o Outcome) verdict(check Check) *Verdict {
 // addViolations adds the violations of another run of the same plan.
 func (o Outcome) addViolations(other Outcome) {
 	for check, v := range other.Verdicts {
-		if v.Violation != "" && o.verdict(check).Violation == "" {
-			o.verdict(check).Violation = v.Violation
+		if v.Violation != nil {
+			o.verdict(check).add(*v.Violation)
 		}
 	}
 }
@@ -112,8 +141,8 @@ func (o Outcome) addViolations(other Outcome) {
 // findings returns the violations, except those of comparisons.
 func (o Outcome) findings(plan Plan) (findings []Finding) {
 	for _, check := range Checks {
-		if v := o.Verdicts[check]; v != nil && v.Violation != "" && !check.IsComparison() {
-			findings = append(findings, Finding{Plan: plan, Check: check, Description: v.Violation})
+		if v := o.Verdicts[check]; v != nil && v.Violation != nil && !check.IsComparison() {
+			findings = append(findings, Finding{Plan: plan, Check: check, Violation: *v.Violation})
 		}
 	}
 	return findings
@@ -130,23 +159,42 @@ func (s *simulation) couldFailIf(check Check, condition bool) {
 
 // expect records that a check has applied, and whether it holds.
 func (s *simulation) expect(check Check, holds bool, format string, args ...any) {
-	v := s.outcome.verdict(check)
-	if !holds && v.Violation == "" {
-		v.Violation = fmt.Sprintf(format, args...)
-		s.Logf("VIOLATION of %s: %s", check, v.Violation)
+	s.outcome.verdict(check)
+	if !holds {
+		s.violate(check, Violation{Description: fmt.Sprintf(format, args...)})
 	}
 }
 
-// expectWithin is like expect for something that has to happen within a bound.
+// expectUsually is like expect for a claim that holds only with high probability.
+func (s *simulation) expectUsually(check Check, holds bool, format string, args ...any) {
+	s.outcome.verdict(check)
+	if !holds {
+		s.violate(check, Violation{Description: fmt.Sprintf(format, args...), MayBeChance: true})
+	}
+}
+
+// expectWithin is like expect for something that has to happen within a bound. It may be late by
+// chance, but if it does not happen at all, data is lost or a failure is missed.
 func (s *simulation) expectWithin(check Check, took, bound time.Duration, format string, args ...any) {
 	v := s.outcome.verdict(check)
 	if took <= bound {
 		v.BoundUsed = max(v.BoundUsed, float64(took)/float64(bound))
 		return
 	}
-	result := fmt.Sprint("took ", took.Round(time.Millisecond))
-	if took > never/2 {
-		result = "did not happen"
+	hasHappened := took < never/2
+	result := "did not happen"
+	if hasHappened {
+		result = fmt.Sprint("took ", took.Round(time.Millisecond))
 	}
-	s.expect(check, false, "%s %s; the bound is %s", fmt.Sprintf(format, args...), result, bound.Round(time.Millisecond))
+	description := fmt.Sprintf("%s %s; the bound is %s", fmt.Sprintf(format, args...), result, bound.Round(time.Millisecond))
+	s.violate(check, Violation{Description: description, MayBeChance: hasHappened})
+}
+
+// violate records and logs a violation.
+func (s *simulation) violate(check Check, violation Violation) {
+	violation.Seed = s.seed
+	isRecorded := s.outcome.verdict(check).add(violation)
+	if isRecorded {
+		s.Logf("VIOLATION of %s: %s", check, violation.Description)
+	}
 }

@@ -47,8 +47,11 @@ func (c comparison) isWorse(metric Metric, p pair) bool {
 	})
 }
 
-// exceeds reports whether a is several times as high as b, and the difference matters.
-func exceeds(a, b Measurement) bool { return a.Value > minRatio*b.Value && a.Value > b.Value+a.Margin }
+// exceeds reports whether a is several times as high as b, the difference matters, and both rest on
+// enough cases.
+func exceeds(a, b Measurement) bool {
+	return a.Value > minRatio*b.Value && a.Value > b.Value+a.Margin && !a.HasFewCases && !b.HasFewCases
+}
 
 // recurs runs further pairs, and reports whether a metric that was worse once is worse by more than
 // chance. It keeps a score, which rises when the metric is worse, and falls faster when it is

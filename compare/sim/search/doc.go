@@ -1,5 +1,6 @@
 // Package search looks for violations of docs/reference/guarantees.md in random clusters, which run
-// in virtual time. The command in sim/cmd/search drives it.
+// in virtual time. bounds.md has the formulas that it checks, and the command in sim/cmd/search
+// drives it.
 //
 // # Plans
 //
@@ -21,17 +22,33 @@
 // each check could have failed, which should be at least a tenth, and fails if that share is far
 // lower.
 //
+// Probes and gossip are random, so the time bounds and accuracy hold only with high probability. A
+// search can ignore such a violation unless it recurs in replays. Any other violation, such as lost
+// data, counts the first time.
+//
+// # Comparisons
+//
 // The same plan also runs with v0.7.0 and with a baseline commit of this library. A [Metric] counts
-// as worse if it is more than three times as high, by more than a margin, unless costs.md lists
+// as worse if it is more than three times as high, by more than a margin, unless accepted.md lists
 // that as a cost compared with v0.7.0. It has to be worse in most of a series of further runs,
-// which rules out chance.
+// which rules out chance, and a percentage has to rest on at least 20 cases. A few of every hundred
+// random plans are still worse in some respect, so they are only reported.
 //
 // # The corpus
 //
-// The library's mechanisms back each other up, so the guarantees often hold even if one of them is
-// broken. The plans of the corpus therefore exercise one mechanism each, and their activity
-// (messages, callbacks, counters and delays) must stay within the [Ranges] that were recorded for
-// them, in both directions.
+// The plans in corpus.txt exercise one mechanism each, often outside the assumptions of the
+// guarantees. Each expects no deaths of running members, no failed calls and no lost writes, unless
+// it has an [Exemption] that gives the reason. It must not be worse than with another version.
+//
+// # What the search does not reach
+//
+// Only the ordinary tests cover the following:
+//
+//   - DNS, because all seeds are addresses.
+//   - Config.Changes, because the applications use only the event delegate.
+//   - Wall clocks, because all nodes share one clock that never steps.
+//   - Send errors. A simulated socket accepts every packet, and only a transport that dials for a
+//     packet can fail.
 //
 // # Replays
 //

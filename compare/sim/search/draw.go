@@ -34,6 +34,7 @@ var ordinaryDimensions = []dimension{
 	{"Bufferbloat", 0.3, "true"},
 	{"Loss", 0.2, "0.01 0.05 0.15"},
 	{"Disorder", 0.08, "true"},
+	{"AcceptBacklog", 0.3, "128"},
 	{"App", 0.55, "map map reconcile reconcile reconcile reconcile none once status"},
 	{"NoRelay", 0.15, "true"},
 	{"NoState", 0.15, "true"},

@@ -2,12 +2,17 @@ package search
 
 // This file runs all checks on a plan.
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Examiner runs plans with one version of the library, and compares it with others.
 type Examiner struct {
 	Subject   Version
 	Baselines []Version
+	// MustRecur makes Examine replay the violations that may be due to chance; see Finding.IsRare.
+	MustRecur bool
 	// Run runs a job, and returns an error if it panics, hangs or leaks goroutines.
 	Run func(Job) (Outcome, error)
 
@@ -17,10 +22,20 @@ type Examiner struct {
 
 // Finding is a violation of a check.
 type Finding struct {
-	Plan        Plan
-	Check       Check
-	Metric      Metric // empty unless the check is a comparison
-	Description string
+	Violation
+	Plan   Plan
+	Check  Check
+	Metric Metric // empty unless the check is a comparison
+	IsRare bool   // the violation may be due to chance, and did not recur in enough replays
+}
+
+// IsFailure reports whether the finding fails a search. A few of every hundred random plans are
+// worse than another version in some respect, so a comparison fails only on the corpus.
+func (f Finding) IsFailure() bool {
+	if f.Check.IsComparison() {
+		return f.Plan.IsFromCorpus
+	}
+	return !f.IsRare
 }
 
 // comparisonChecks maps each baseline to its check.
@@ -30,7 +45,7 @@ var comparisonChecks = map[Version]Check{Reference: checkBeatsReference, Release
 // baselines.
 func RandomPlanChecks(baselines []Version) (checks []Check) {
 	for _, check := range Checks {
-		if !check.IsComparison() && check != checkActivity {
+		if !check.IsComparison() && !slices.Contains(corpusChecks, check) {
 			checks = append(checks, check)
 		}
 	}
@@ -40,33 +55,60 @@ func RandomPlanChecks(baselines []Version) (checks []Check) {
 	return checks
 }
 
-// IsStatistical reports whether a violation of the check already rests on a series of runs.
-func (c Check) IsStatistical() bool { return c == checkActivity || c.IsComparison() }
-
 // IsComparison reports whether the check compares the subject with another version.
-func (c Check) IsComparison() bool {
-	_, isComparison := baselineOf(c)
-	return isComparison
-}
+func (c Check) IsComparison() bool { return c == checkBeatsReference || c == checkBeatsRelease }
 
-// baselineOf returns the version with which a check compares, and false if it is not a comparison.
-func baselineOf(check Check) (Version, bool) {
-	for baseline, c := range comparisonChecks {
-		if c == check {
-			return baseline, true
-		}
-	}
-	return "", false
-}
+// numCorpusRuns is how often Examine runs a plan of the corpus, each time with another seed.
+const numCorpusRuns = 3
 
 // Examine runs a plan, and returns the subject's outcome and the violations.
 func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
 	outcome := e.runSubject(Job{Plan: plan, Seed: seed})
+	if plan.IsFromCorpus {
+		for i := uint64(1); i < numCorpusRuns; i++ {
+			outcome.addViolations(e.runSubject(Job{Plan: plan, Seed: seed + i}))
+		}
+	}
 	var worse []Finding
 	for _, baseline := range e.Baselines {
 		worse = append(worse, e.compare(comparison{plan, baseline}, outcome, seed)...)
 	}
-	return outcome, append(outcome.findings(plan), worse...)
+	isRare := make(map[Check]bool)
+	for _, f := range outcome.findings(plan) {
+		if e.MustRecur && f.MayBeChance {
+			isRare[f.Check] = !e.recurs(f, outcome)
+		}
+	}
+	findings := outcome.findings(plan)
+	for i, f := range findings {
+		findings[i].IsRare = f.MayBeChance && isRare[f.Check]
+	}
+	return outcome, append(findings, worse...)
+}
+
+// recurs replays a finding, and reports whether it is more than a rare accident. A violation that
+// occurs in one run of ten is confirmed with a probability of 2 %, and one that occurs in every other
+// run with a probability of 67 %. Violations in the replays that cannot be due to chance are added to
+// outcome.
+func (e *Examiner) recurs(f Finding, outcome Outcome) bool {
+	const (
+		goal      = 3
+		maxMisses = 3 // in a row
+	)
+	numRecurrences, numMisses := 0, 0
+	for numRecurrences < goal && numMisses < maxMisses {
+		numMisses++
+		for _, again := range e.runSubject(Job{Plan: f.Plan, Seed: f.Seed}).findings(f.Plan) {
+			if again.Check == f.Check {
+				numRecurrences++
+				numMisses = 0
+			}
+			if !again.MayBeChance {
+				outcome.verdict(again.Check).add(again.Violation)
+			}
+		}
+	}
+	return numRecurrences == goal
 }
 
 // compare returns the metrics in which the subject is worse than a baseline. outcome is the
@@ -87,8 +129,9 @@ func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings
 	further := &pairSeries{examiner: e, comparison: c, firstSeed: seed + 1}
 	for _, metric := range c.worseMetrics(pair{outcome, base}) {
 		if description, isWorse := c.recurs(metric, further.at); isWorse {
-			verdict.Violation = description
-			findings = append(findings, Finding{Plan: c.plan, Check: check, Metric: metric, Description: description})
+			violation := Violation{Description: description, Seed: seed}
+			verdict.add(violation)
+			findings = append(findings, Finding{Plan: c.plan, Check: check, Metric: metric, Violation: violation})
 		}
 	}
 	for _, p := range further.pairs {
@@ -103,7 +146,7 @@ func (e *Examiner) runSubject(j Job) Outcome {
 	outcome, err := e.Run(j)
 	if err != nil {
 		outcome = newOutcome()
-		outcome.verdict(checkCompletes).Violation = err.Error()
+		outcome.verdict(checkCompletes).add(Violation{Description: err.Error(), Seed: j.Seed})
 	}
 	outcome.verdict(checkCompletes).CouldFail = true
 	e.NumRuns++
@@ -133,21 +176,14 @@ func (ps *pairSeries) at(index int) (pair, error) {
 	return ps.pairs[index], nil
 }
 
-// Reproduce runs a plan with a seed up to numRuns times, and returns a violation of the same kind
-// as f if one occurs. A comparison runs its usual series instead.
-func (e *Examiner) Reproduce(f Finding, plan Plan, seed uint64, numRuns int) (Finding, bool) {
-	f.Plan = plan
-	if baseline, isComparison := baselineOf(f.Check); isComparison {
-		c := comparison{plan, baseline}
-		series := &pairSeries{examiner: e, comparison: c, firstSeed: seed}
-		description, isWorse := c.recurs(f.Metric, series.at)
-		f.Description = description
-		return f, isWorse
-	}
+// Reproduce runs a plan with the seed of a finding up to numRuns times, and returns a violation of
+// the same kind if one occurs. The finding must not be a comparison.
+func (e *Examiner) Reproduce(f Finding, plan Plan, numRuns int) (Finding, bool) {
 	for range numRuns {
-		if v := e.runSubject(Job{Plan: plan, Seed: seed}).Verdicts[f.Check]; v != nil && v.Violation != "" {
-			f.Description = v.Violation
-			return f, true
+		for _, again := range e.runSubject(Job{Plan: plan, Seed: f.Seed}).findings(plan) {
+			if again.Check == f.Check && again.MayBeChance == f.MayBeChance {
+				return again, true
+			}
 		}
 	}
 	return f, false

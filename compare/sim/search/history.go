@@ -26,6 +26,7 @@ const (
 	pause       faultClass = iota // the node is off the network
 	stall                         // its process does not run
 	saturation                    // its link has more data than it can pass in time
+	filtering                     // its datagrams are dropped, but its streams pass
 	disturbance                   // any other fault of its network, its application or its name
 	absence                       // it is leaving, has left or has stopped
 )
@@ -145,20 +146,6 @@ func (h *history) downtime(number int, during span, classes ...faultClass) (tota
 		total = min(total+f.length(), never)
 	}
 	return total
-}
-
-// lastChange returns when a fault of a node last began or ended, up to a time.
-func (h *history) lastChange(number int, until time.Duration) (at time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, f := range h.faults {
-		for _, edge := range []time.Duration{f.from, f.to} {
-			if f.affects(number) && edge <= until {
-				at = max(at, edge)
-			}
-		}
-	}
-	return at
 }
 
 // isCalm reports whether all member lists were right before a span, and nothing has happened from

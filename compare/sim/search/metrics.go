@@ -51,6 +51,10 @@ type Measurement struct {
 	Value  float64
 	Margin float64 // a smaller difference does not matter
 
+	// HasFewCases is set for a percentage that one or two cases decide. It is not compared, but a
+	// worse result of another version still justifies the metrics that buy it.
+	HasFewCases bool
+
 	// Buys lists what a higher value can pay for. The metric is not compared with a run that is
 	// worse in one of these, because failing is fast and cheap.
 	Buys []Metric
@@ -62,9 +66,9 @@ const (
 	marginPercent = 2
 )
 
-// measure records one of the metrics that do not belong to a kind of call.
+// measure records one of the metrics that are not percentages and do not belong to a kind of call.
 func (s *simulation) measure(metric Metric, value float64) {
-	m := Measurement{Value: value, Margin: marginPercent}
+	m := Measurement{Value: value}
 	switch metric {
 	case metricFormation, metricHealing, metricDetection, metricLeaveSeen:
 		m.Margin = max(marginSeconds, 5*s.setup.config.ProbeInterval.Seconds())
@@ -104,12 +108,14 @@ func (sh *share) add(isHit bool) {
 	}
 }
 
-func (sh share) percent() float64 { return 100 * float64(sh.numHits) / float64(max(1, sh.numCases)) }
-
 // measureShare records a percentage, unless it has no cases.
-func (s *simulation) measureShare(metric Metric, sh share) {
+func (s *simulation) measureShare(metric Metric, sh share, buys ...Metric) {
+	const minCases = 20
 	if sh.numCases > 0 {
-		s.measure(metric, sh.percent())
+		s.outcome.Measurements[metric] = Measurement{
+			Value: 100 * float64(sh.numHits) / float64(sh.numCases), Margin: marginPercent,
+			HasFewCases: sh.numCases < minCases, Buys: buys,
+		}
 	}
 }
 
@@ -260,18 +266,17 @@ func (s *simulation) measureCalls(kind callKind, isFaulty bool) {
 	if failed.numCases == 0 {
 		return
 	}
-	m := s.outcome.Measurements
 	buys := []Metric{metricLost(kind, isFaulty), metricLastWritesLost}
-	m[metricFailed(kind, isFaulty)] = Measurement{Value: failed.percent(), Margin: marginPercent, Buys: buys}
+	s.measureShare(metricFailed(kind, isFaulty), failed, buys...)
 	margin := float64(marginSeconds)
 	if isFaulty { // a moment decides whether a connection has to wait for another retransmission
 		margin += s.setup.config.TCPTimeout.Seconds()
 	}
-	m[metricLongest(kind, isFaulty)] = Measurement{
+	s.outcome.Measurements[metricLongest(kind, isFaulty)] = Measurement{
 		Value: longest.Seconds(), Margin: margin, Buys: append(buys, metricFailed(kind, isFaulty)),
 	}
 	if kind == callReliable || kind == callBestEffort {
-		m[metricLost(kind, isFaulty)] = Measurement{Value: lost.percent(), Margin: marginPercent}
+		s.measureShare(metricLost(kind, isFaulty), lost)
 	}
 }
 

@@ -22,6 +22,11 @@ type Plan struct {
 	// "Config." selects a field of the libraries' Config instead.
 	Settings []string
 	Steps    []Step
+
+	// A plan of the corpus must not have any mishap, except those that it allows; see
+	// [ParseCorpusLine].
+	IsFromCorpus bool
+	Exemptions   []Exemption
 }
 
 // configPrefix begins the settings that are fields of Config.
@@ -85,10 +90,14 @@ func (p Plan) String() string {
 	for _, st := range p.Steps {
 		parts = append(parts, st.String())
 	}
-	return strings.Join(parts, "; ")
+	text := strings.Join(parts, "; ")
+	for _, e := range p.Exemptions {
+		text += " | " + e.String()
+	}
+	return text
 }
 
-// Parse parses the result of [Plan.String].
+// Parse parses the result of [Plan.String] for a plan without exemptions.
 func Parse(text string) (Plan, error) {
 	parts := strings.Split(text, ";")
 	p := Plan{Settings: strings.Fields(parts[0])}

@@ -118,8 +118,6 @@ type replica struct {
 	received timeline     // the writes that arrived as broadcasts
 	direct   map[int]span // the first and the last arrival of each write from its origin, by ID
 
-	lastDirect int // the ID of the write that was added to direct last
-
 	// unannounced has the IDs of the writes that were new when they arrived from their origin,
 	// which the process did not list at that moment.
 	unannounced map[int]bool
@@ -138,16 +136,9 @@ func (a *app) recordDirect(w *write, isNew bool) {
 	arrivals, hasArrived := a.replica.direct[w.id]
 	if !hasArrived {
 		arrivals.from = now
-		if w.id < a.replica.lastDirect {
-			a.sim.activity.add("broadcasts that follow a newer one", 1)
-		}
-		a.replica.lastDirect = w.id
 	}
 	arrivals.to = now
 	a.replica.direct[w.id] = arrivals
-	if a.sim.setup.Zones && zoneOf(w.origin.Name) != zoneOf(nameOf(a.process.Number)) {
-		a.sim.activity.add("broadcasts from another zone", 1)
-	}
 	if _, isListed := a.members[w.origin.Name]; isNew && !isListed {
 		a.replica.unannounced[w.id] = true
 	}

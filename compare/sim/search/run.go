@@ -17,8 +17,6 @@ type Job struct {
 	Plan    Plan
 	Subject Version // the version of all nodes, except those that Setup.Mixed selects
 	Seed    uint64  // for the network, and the timing of the applications
-
-	MeasuresActivity bool // fill in Outcome.Activity
 }
 
 // Run runs the job, and logs its events to log, which may be nil. It must be called in a synctest
@@ -39,7 +37,6 @@ func (j Job) Run(log io.Writer) (Outcome, error) {
 	s.Close()
 	s.checkHistory()
 	s.measureHistory()
-	s.measureActivity()
 	return s.outcome, nil
 }
 
@@ -60,14 +57,13 @@ func (s *simulation) form() {
 	s.measure(metricFormation, took.Seconds())
 	// The faults then fall at a random phase of all periodic tasks.
 	s.advance(between(rng, 5*time.Second, 35*time.Second))
+	time.Sleep(between(rng, 0, time.Second)) // advance lets only whole seconds pass
 }
 
 // runWorkload runs the steps while the applications make their periodic calls.
 func (s *simulation) runWorkload() {
 	began, before := s.Net.Now(), s.Net.Traffic()
 	duration := s.plan.workloadDuration()
-	s.workloadBeganAt = began
-	stopWatching := s.watchActivity()
 	s.startWorkload(began + duration)
 	stepsEnded := make(chan struct{})
 	var steps sync.WaitGroup
@@ -79,7 +75,6 @@ func (s *simulation) runWorkload() {
 		close(stepsEnded)
 	}()
 	s.advance(duration)
-	stopWatching()
 	s.measureTraffic(before, s.Net.Now()-began)
 	for {
 		select {
@@ -327,9 +322,12 @@ func (s *simulation) checkHistory() {
 	}
 	s.checkAccuracy()
 	s.checkRestartAccuracy()
+	s.checkFilteredMembers()
 	s.checkDetection()
 	for _, c := range s.calls {
 		switch c.kind {
+		case callJoin:
+			s.checkJoinOnSlowLink(c)
 		case callReliable:
 			s.checkReliable(c)
 		case callLeave, callClusterStop:
@@ -344,4 +342,5 @@ func (s *simulation) checkHistory() {
 	s.checkDurability()
 	s.checkSlowPeers()
 	s.checkCallbacks()
+	s.checkExpectations()
 }

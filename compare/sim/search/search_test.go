@@ -9,8 +9,11 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 )
 
 func TestPlanIsDeterministicAndParses(t *testing.T) {
@@ -122,7 +125,7 @@ func TestComparisonReportsFailureInFurtherRun(t *testing.T) {
 		return o, nil
 	}}
 	_, findings := e.Examine(Plan{}, firstSeed)
-	require.Equal(t, []Finding{{Check: checkCompletes, Description: "panic"}}, findings)
+	require.Equal(t, []Finding{{Check: checkCompletes, Violation: Violation{Description: "panic", Seed: firstSeed + 1}}}, findings)
 }
 
 func TestComparisonAllowsCostThatBuysBetterResult(t *testing.T) {
@@ -158,7 +161,7 @@ func TestEveryGuaranteeHasChecks(t *testing.T) {
 }
 
 func TestEveryCostIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("costs.md")
+	page, err := os.ReadFile("accepted.md")
 	require.NoError(t, err)
 	for _, k := range costs {
 		require.True(t, strings.Contains(string(page), "\n| "+k.situation), k.situation)
@@ -189,37 +192,104 @@ func TestRunAppliesChecksAndMeasures(t *testing.T) {
 	}
 }
 
-// examineFakeActivity records ranges for one source of a figure, and checks another source against
-// them.
-func examineFakeActivity(t *testing.T, recorded, examined func() float64) []Finding {
-	source := recorded
-	e := &Examiner{Run: func(Job) (Outcome, error) {
-		o := newOutcome()
-		o.Activity = map[Metric]float64{"pings": source()}
-		return o, nil
-	}}
-	ranges, findings := e.RecordActivity(Plan{}, 1, nil)
-	require.Empty(t, findings)
-	book, err := ParseRangeBook(RangeBook{"Nodes=3": ranges}.String())
-	require.NoError(t, err)
-	require.Equal(t, ranges, book["Nodes=3"])
-	source = examined
-	return e.ExamineActivity(Plan{}, 1, ranges)
+func TestComparisonIgnoresShareOfFewCases(t *testing.T) {
+	outcome := func(sh share) Outcome {
+		s := &simulation{outcome: newOutcome()}
+		s.measureShare(metricLateWrites, sh)
+		return s.outcome
+	}
+	c := comparison{baseline: Released}
+	require.Empty(t, c.worseMetrics(pair{outcome(share{numCases: 3, numHits: 1}), outcome(share{numCases: 3})}))
+	require.NotEmpty(t, c.worseMetrics(pair{outcome(share{numCases: 30, numHits: 10}), outcome(share{numCases: 30})}))
 }
 
-func TestActivityIgnoresChance(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 1))
-	for range 2000 {
-		require.Empty(t, examineFakeActivity(t, rng.ExpFloat64, rng.ExpFloat64))
+func TestComparisonFailsOnlyOnCorpus(t *testing.T) {
+	require.False(t, Finding{Check: checkBeatsReference}.IsFailure())
+	require.True(t, Finding{Check: checkBeatsReference, Plan: Plan{IsFromCorpus: true}}.IsFailure())
+}
+
+func TestExamineRequiresRecurrenceOnlyForChance(t *testing.T) {
+	passes := func(*simulation) {}
+	isLate := func(s *simulation) { s.expectWithin(checkBroadcastSent, 2*time.Second, time.Second, "a write") }
+	neverArrives := func(s *simulation) { s.expectWithin(checkBroadcastSent, never, time.Second, "a write") }
+	losesData := func(s *simulation) { s.expect(checkLeaveState, false, "a write is lost") }
+	type runs = []func(*simulation)
+	for name, test := range map[string]struct {
+		runs     runs // any further run passes
+		failures []Check
+	}{
+		"late once":           {runs{isLate}, nil},
+		"late repeatedly":     {runs{isLate, isLate, passes, isLate, isLate}, []Check{checkBroadcastSent}},
+		"missing once":        {runs{neverArrives}, []Check{checkBroadcastSent}},
+		"missing in a replay": {runs{isLate, neverArrives}, []Check{checkBroadcastSent}},
+		"lost once":           {runs{losesData}, []Check{checkLeaveState}},
+		"lost in a replay":    {runs{isLate, losesData}, []Check{checkLeaveState}},
+	} {
+		e := &Examiner{MustRecur: true}
+		e.Run = func(Job) (Outcome, error) {
+			s := &simulation{Cluster: new(cluster.Cluster[*app]), outcome: newOutcome()}
+			if e.NumRuns < len(test.runs) {
+				test.runs[e.NumRuns](s)
+			}
+			return s.outcome, nil
+		}
+		_, findings := e.Examine(Plan{}, 1)
+		require.NotEmpty(t, findings, name)
+		var failures []Check
+		for _, f := range findings {
+			if f.IsFailure() {
+				failures = append(failures, f.Check)
+			}
+		}
+		require.Equal(t, test.failures, failures, name)
 	}
 }
 
-func TestActivityFindsChangeInEitherDirection(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 1))
-	around := func(mean float64) func() float64 { return func() float64 { return mean * (1 + rng.NormFloat64()/20) } }
-	for _, means := range [][2]float64{{100, 130}, {100, 70}, {0, 1}, {1, 0}} {
-		findings := examineFakeActivity(t, around(means[0]), around(means[1]))
-		require.Len(t, findings, 1, means)
-		require.Equal(t, checkActivity, findings[0].Check)
+func TestCorpusParses(t *testing.T) {
+	text, err := os.ReadFile("corpus.txt")
+	require.NoError(t, err)
+	entries, err := ParseCorpus(string(text))
+	require.NoError(t, err)
+	require.NotEmpty(t, entries)
+	for _, e := range entries {
+		parsed, err := ParseCorpusLine(e.Plan.String())
+		require.NoError(t, err)
+		require.Equal(t, e.Plan, parsed)
+	}
+}
+
+func TestCorpusRejectsMistakes(t *testing.T) {
+	for text, want := range map[string]string{
+		"Nodes=3 | allows deaths":                              "because REASON",
+		"Nodes=3 | allows deaths, because ":                    "because REASON",
+		"Nodes=3 | deaths, because of the outage":              "allows MISHAP",
+		"\nNodes=3\n\t| allows failed Jion, because it is cut": `line 2: search: unknown mishap "failed Jion"`,
+		"| allows deaths, because of the outage":               "line 1: search: the line has no plan",
+	} {
+		_, err := ParseCorpus(text)
+		require.ErrorContains(t, err, want, text)
+	}
+}
+
+func TestCorpusPlanAllowsOnlyItsExemptions(t *testing.T) {
+	const plan = "Nodes=2 App=map LastWrites=1 LeaveTimeout=30s; outage For=40s; stop At=1s Exit=leave"
+	for exemptions, want := range map[string][]Check{
+		"":                                 corpusChecks,
+		"| allows deaths, because x":       {checkNoFailedCalls, checkNoLostWrites},
+		"| allows failed Leave, because x": {checkNoDeaths, checkNoLostWrites},
+		"| allows lost writes, because x | allows failed Join, because x": {checkNoDeaths, checkNoFailedCalls},
+	} {
+		p, err := ParseCorpusLine(plan + exemptions)
+		require.NoError(t, err)
+		synctest.Test(t, func(t *testing.T) {
+			o, err := Job{Plan: p, Subject: Current, Seed: 1}.Run(nil)
+			require.NoError(t, err)
+			var violated []Check
+			for _, f := range o.findings(p) {
+				violated = append(violated, f.Check)
+				require.Equal(t, f.Check != checkNoLostWrites, f.MayBeChance, f.Check)
+			}
+			require.Equal(t, want, violated, exemptions)
+		})
 	}
 }

@@ -31,14 +31,15 @@ type Setup struct {
 	Allowlist   bool // Config.CIDRsAllowed admits only the addresses of the cluster
 	Zones       bool // the even and the odd nodes form two zones of a ZoneSelection
 
-	RoundTrip   time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN
-	Bandwidth   int           // of each host's link, in bits per second
-	Bufferbloat bool          // each stream can fill the queue of a link; otherwise the streams take turns
-	Loss        float64
-	Disorder    bool // some packets arrive twice, or late by up to reorderDelay
-	SocketQueue int
-	SharedIP    bool   // the nodes differ only in their ports
-	Source      Source // the apparent source of incoming traffic
+	RoundTrip     time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN
+	Bandwidth     int           // of each host's link, in bits per second
+	Bufferbloat   bool          // each stream can fill the queue of a link; otherwise the streams take turns
+	Loss          float64
+	Disorder      bool // some packets arrive twice, or late by up to reorderDelay
+	SocketQueue   int
+	AcceptBacklog int    // by default 4,096, as on Linux since version 5.4
+	SharedIP      bool   // the nodes differ only in their ports
+	Source        Source // the apparent source of incoming traffic
 
 	SlowNodes     int // the number of nodes, counted from the last, whose links have SlowBandwidth
 	SlowBandwidth int
@@ -145,7 +146,7 @@ var hostHabits = map[Host][]string{
 // newSetup applies settings to the default setup.
 func newSetup(settings []string) (*Setup, error) {
 	su := &Setup{
-		Nodes: 5, Host: hostUDP, Preset: "lan", App: appQueue,
+		Nodes: 5, Host: hostUDP, Preset: "lan", App: appQueue, AcceptBacklog: 4096,
 		WriteSize: 40, MessageSize: 40, LeaveTimeout: 5 * time.Second,
 	}
 	var own []string
@@ -200,6 +201,8 @@ func (su *Setup) validate() error {
 	switch {
 	case su.Nodes < 2:
 		return errors.New("search: a plan needs at least two nodes")
+	case su.AcceptBacklog < 1:
+		return errors.New("search: AcceptBacklog must be positive")
 	case su.profile() == nil && !hasOwnTransport:
 		return fmt.Errorf("search: unknown Host %q", su.Host)
 	case !slices.Contains(apps, su.App):
@@ -272,6 +275,7 @@ func (su *Setup) network() simnet.Conditions {
 	c.FairLinks = !su.Bufferbloat
 	c.Loss = su.Loss
 	c.SocketQueue = su.SocketQueue
+	c.AcceptBacklog = su.AcceptBacklog
 	if su.Disorder {
 		c.Duplicate = 0.1
 		c.Reorder = 0.2

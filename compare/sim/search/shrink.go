@@ -24,23 +24,23 @@ func Shrink(p Plan, fails func(Plan) bool) Plan {
 			return true
 		}
 		for _, numNodes := range p.smallerSizes() {
-			if try(Plan{withSetting(p.Settings, "Nodes", fmt.Sprint(numNodes)), p.Steps}) {
+			if try(Plan{Settings: withSetting(p.Settings, "Nodes", fmt.Sprint(numNodes)), Steps: p.Steps}) {
 				break
 			}
 		}
 		for i := range slices.Backward(p.Steps) {
-			try(Plan{p.Settings, without(p.Steps, i)})
+			try(Plan{Settings: p.Settings, Steps: without(p.Steps, i)})
 		}
 		for i := range slices.Backward(p.Settings) {
 			if !isSizeSetting(p.Settings[i]) {
-				try(Plan{without(p.Settings, i), p.Steps})
+				try(Plan{Settings: without(p.Settings, i), Steps: p.Steps})
 			}
 		}
 		for i, st := range p.Steps {
 			if st.Count > 1 {
 				steps := slices.Clone(p.Steps)
 				steps[i].Count = 0
-				try(Plan{p.Settings, steps})
+				try(Plan{Settings: p.Settings, Steps: steps})
 			}
 		}
 	}

@@ -50,16 +50,14 @@ type simulation struct {
 
 	history  history
 	captured capture
-	activity activity
 	rotation lock // allows one key rotation at a time
 
 	// Only the goroutine that runs the phases uses the following fields.
 	outcome            Outcome
-	numOtherGoroutines int        // the goroutines that existed before the run
-	numTicks           int        // the seconds that advance has let pass
-	numNodeSeconds     int        // the same, times the number of processes
-	suspicions         []sighting // the signs of suspicions that inspect has seen
-	workloadBeganAt    time.Duration
+	numOtherGoroutines int           // the goroutines that existed before the run
+	numTicks           int           // the seconds that advance has let pass
+	numNodeSeconds     int           // the same, times the number of processes
+	suspicions         []sighting    // the signs of suspicions that inspect has seen
 	lastWrong          wrongLists    // the latest wrong entries that advance has seen
 	formedAt           time.Duration // when the last node of the initial cluster started
 	stopBeganAt        time.Duration // when the whole cluster began to stop
@@ -106,10 +104,6 @@ func newSimulation(j Job, log io.Writer) (*simulation, error) {
 	s.history.hasLastingConnections = su.Host == hostCkit
 	if j.Plan.hasStep(stepReplay, stepMutate) {
 		s.Net.Watch(s.captured.add)
-	}
-	if j.MeasuresActivity {
-		s.activity.totals = make(map[Metric]float64)
-		s.Net.Watch(s.countMessages)
 	}
 	for range su.Nodes {
 		s.addSlot()

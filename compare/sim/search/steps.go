@@ -15,27 +15,29 @@ type StepKind string
 
 // The kinds of steps that the aims, the checks or the costs refer to.
 const (
-	stepOutage       StepKind = "outage"
-	stepPartition    StepKind = "partition"
-	stepDeaf         StepKind = "deaf"
-	stepMute         StepKind = "mute"
-	stepStall        StepKind = "stall"
-	stepStop         StepKind = "stop"
-	stepBlockPackets StepKind = "block-packets"
-	stepBlockStreams StepKind = "block-streams"
-	stepBlockLarge   StepKind = "block-large"
-	stepTwin         StepKind = "twin"
-	stepRestart      StepKind = "restart"
-	stepRolling      StepKind = "rolling"
-	stepLeaveAndJoin StepKind = "leave-and-join"
-	stepBurst        StepKind = "burst"
-	stepImport       StepKind = "import"
-	stepUpdate       StepKind = "update"
-	stepSlow         StepKind = "slow"
-	stepRejectAlives StepKind = "reject-alives"
-	stepRejectMerges StepKind = "reject-merges"
-	stepReplay       StepKind = "replay"
-	stepMutate       StepKind = "mutate"
+	stepOutage        StepKind = "outage"
+	stepPartition     StepKind = "partition"
+	stepDeaf          StepKind = "deaf"
+	stepMute          StepKind = "mute"
+	stepStall         StepKind = "stall"
+	stepStop          StepKind = "stop"
+	stepBlockPackets  StepKind = "block-packets"
+	stepBlockStreams  StepKind = "block-streams"
+	stepBlockLarge    StepKind = "block-large"
+	stepTwin          StepKind = "twin"
+	stepRestart       StepKind = "restart"
+	stepRolling       StepKind = "rolling"
+	stepLeaveAndJoin  StepKind = "leave-and-join"
+	stepLeaveAndClose StepKind = "leave-and-close"
+	stepVisits        StepKind = "visits"
+	stepBurst         StepKind = "burst"
+	stepImport        StepKind = "import"
+	stepUpdate        StepKind = "update"
+	stepSlow          StepKind = "slow"
+	stepRejectAlives  StepKind = "reject-alives"
+	stepRejectMerges  StepKind = "reject-merges"
+	stepReplay        StepKind = "replay"
+	stepMutate        StepKind = "mutate"
 
 	stepForgeAccusations StepKind = "forge-accusations"
 	stepForgeIdentities  StepKind = "forge-identities"
@@ -79,7 +81,8 @@ func stepKinds() []stepKind {
 		{stepRestart, 10, nil, drawRestart, sim.restartGroup},
 		{stepRolling, 5, nil, drawRollingRestart, sim.restartRolling},
 		{stepLeaveAndJoin, 7, nil, drawLeaveAndJoin, sim.leaveAndJoin},
-		{"visits", 2, nil, drawVisits, sim.receiveVisitors},
+		{stepLeaveAndClose, 3, hasDelegate, drawLeaveAndClose, sim.leaveAndClose},
+		{stepVisits, 2, nil, drawVisits, sim.receiveVisitors},
 		{stepTwin, 1, nil, drawFault, sim.startTwin},
 		{"stranger", 3, isGuarded, drawFault, sim.startStrangers},
 		{"forget", 1, nil, drawFault, sim.crashAndForget},
@@ -151,6 +154,15 @@ func drawLeaveAndJoin(d stepDrawer) Step {
 		Size:  pick(d.Rand, 40, 300),
 		Delay: pick(d.Rand, time.Millisecond, 50*time.Millisecond, time.Second),
 	}
+}
+
+func drawLeaveAndClose(d stepDrawer) Step {
+	st := Step{For: between(d.Rand, time.Second, 4*time.Second), Items: pick(d.Rand, 1, 20), Size: 40}
+	st.Delay = pick(d.Rand, 50*time.Millisecond, time.Second)
+	if d.setup.hasState() {
+		st.Size = pick(d.Rand, 40, 4000, 4000)
+	}
+	return st
 }
 
 func drawVisits(d stepDrawer) Step {

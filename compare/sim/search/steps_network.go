@@ -11,12 +11,21 @@ import (
 
 // outage takes each affected node off the network.
 func (s *simulation) outage(st Step) {
-	numbers := s.numbers(st)
-	defer s.history.beginFault(pause, numbers...)()
-	for _, number := range numbers {
-		defer s.Separate(-1-number, number)()
-	}
+	defer s.beginOutage(s.numbers(st)...)()
 	time.Sleep(st.For)
+}
+
+// beginOutage takes some nodes off the network, and returns the function that brings them back.
+func (s *simulation) beginOutage(numbers ...int) (end func()) {
+	ends := []func(){s.history.beginFault(pause, numbers...)}
+	for _, number := range numbers {
+		ends = append(ends, s.Separate(-1-number, number))
+	}
+	return func() {
+		for _, end := range ends {
+			end()
+		}
+	}
 }
 
 // partition separates the affected nodes from the others, even if they restart in the meantime.
@@ -56,7 +65,9 @@ func (s *simulation) mute(st Step) { s.disturb(st, s.Loss(s.firstNumber(st), 0, 
 
 // blockPackets drops the datagrams to and from a node.
 func (s *simulation) blockPackets(st Step) {
-	s.disturb(st, s.Block(s.firstNumber(st), func(packet []byte) bool { return packet != nil }))
+	number := s.firstNumber(st)
+	defer s.history.beginFault(filtering, number)()
+	s.Block(number, func(packet []byte) bool { return packet != nil }).For(st.For)
 }
 
 // blockStreams drops the connections to and from a node.

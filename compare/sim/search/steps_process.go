@@ -17,13 +17,17 @@ import (
 func (s *simulation) stopForGood(st Step) {
 	numbers := s.numbers(st)
 	defer s.lockNodes(numbers)()
-	numRunning := 0
+	s.stopTogether(numbers[:min(len(numbers), max(s.numRunning()-1, 0))], st.Exit)
+}
+
+// numRunning returns the number of running nodes, without visitors.
+func (s *simulation) numRunning() (count int) {
 	for number := range s.setup.Nodes {
 		if s.Process(number).IsRunning() {
-			numRunning++
+			count++
 		}
 	}
-	s.stopTogether(numbers[:min(len(numbers), max(numRunning-1, 0))], st.Exit)
+	return count
 }
 
 // stopTogether stops those of the nodes that are running, and returns their processes.
@@ -97,6 +101,24 @@ func (s *simulation) leaveAndJoin(st Step) {
 		s.awaitJoined(s.start(p.Number, startup{addr: p.Addr}))
 	}
 	s.writeBurst(st)
+}
+
+// leaveAndClose takes a node off the network for Step.For. Meanwhile, the node imports data and calls
+// Leave with the timeout Step.Delay, which fails. It calls Close as soon as the network is back.
+func (s *simulation) leaveAndClose(st Step) {
+	defer s.lockNodes([]int{s.firstNumber(st)})()
+	p := s.target(st)
+	if p == nil || s.numRunning() == 1 {
+		return
+	}
+	closeAt := time.Now().Add(st.For)
+	endOutage := s.beginOutage(p.Number)
+	s.importData(st)
+	s.leave(p, callLeave, st.Delay)
+	time.Sleep(time.Until(closeAt))
+	endOutage()
+	s.close(s.recordLeave(p, callLeave, closeTimeout))
+	s.shutDown(p)
 }
 
 // receiveVisitors makes Step.Items further nodes join, stay for Step.For and leave, one at a time.

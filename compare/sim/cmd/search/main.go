@@ -6,11 +6,12 @@
 //	go run ./sim/cmd/search -plan 'Nodes=3 MessageInterval=50ms; outage For=2.5s' -log /tmp/search.log
 //
 // The first form examines the plans of consecutive seeds, shrinks those that fail, and prints how
-// often each check could have failed. The second form examines the plans of a corpus, and compares
-// their activity with the ranges in the file of the same name that ends in .ranges. The third form
+// often each check could have failed. The second form examines the plans of a corpus. The third form
 // replays a plan, and prints its verdicts and metrics.
 //
-// The exit status is 1 if a check is violated, or if a check could have failed in too few plans.
+// The exit status is 1 if a check is violated, if a plan of the corpus is worse than with another
+// version, or if a check could have failed in too few plans. A random plan that is worse than with
+// another version is only reported.
 package main
 
 import (
@@ -39,7 +40,6 @@ type options struct {
 	shrinkTimeout   time.Duration
 	mustRecur       bool
 	failsFast       bool
-	isRecording     bool
 	out             string
 
 	plan    *search.Plan
@@ -79,13 +79,17 @@ func parseFlags() *options {
 		return nil
 	})
 	flag.DurationVar(&o.shrinkTimeout, "shrink", time.Minute, "`time` for shrinking the first violation of each kind")
-	flag.BoolVar(&o.mustRecur, "recur", false, "fail only for a violation that recurs in several replays")
+	flag.BoolVar(&o.mustRecur, "recur", false, "fail for a violation of a time bound or of accuracy only if it recurs")
 	flag.BoolVar(&o.failsFast, "failfast", false, "stop at the first failure")
-	flag.BoolVar(&o.isRecording, "record", false, "with -corpus: update the ranges instead of checking them")
 	report.OutVar(&o.out, "write the summary to this `directory`")
 
 	flag.Func("plan", "replay this `plan` instead of searching", func(text string) error {
 		plan, err := search.Parse(text)
+		o.plan = &plan
+		return err
+	})
+	flag.Func("line", "like -plan, but for a `line` of the corpus, with its expectations", func(text string) error {
+		plan, err := search.ParseCorpusLine(text)
 		o.plan = &plan
 		return err
 	})

@@ -17,35 +17,28 @@ import (
 
 // task is a plan to examine.
 type task struct {
-	name         string
-	plan         search.Plan
-	seed         uint64 // of its first run
-	isFromCorpus bool
+	name string
+	plan search.Plan
+	seed uint64 // of its first run
 }
 
 // runSeed returns the first of the seeds for the runs that belong to a plan's seed.
 func runSeed(seed uint64) uint64 { return seed * 1_000_000 }
-
-// findingKind identifies the findings that probably have the same cause.
-type findingKind struct {
-	check  search.Check
-	metric search.Metric
-}
 
 // searcher holds the results of a search.
 type searcher struct {
 	*options
 
 	mu          sync.Mutex
-	ranges      search.RangeBook
 	summary     summary
-	hasFailed   map[findingKind]bool
+	hasFailed   map[search.Check]bool
 	numFailures int
+	notes       []string // the findings that are not failures
 }
 
 // search examines the plans of the corpus and of the seeds.
 func (o *options) search() error {
-	s := &searcher{options: o, hasFailed: make(map[findingKind]bool)}
+	s := &searcher{options: o, hasFailed: make(map[search.Check]bool)}
 	s.summary.tallies = make(map[search.Check]tally)
 	corpus, err := s.loadCorpus()
 	if err != nil {
@@ -68,21 +61,21 @@ func (o *options) search() error {
 	return s.finish()
 }
 
-// loadCorpus reads the corpus and its ranges, if there is a corpus.
+// loadCorpus reads the corpus, if there is one.
 func (s *searcher) loadCorpus() (tasks []task, err error) {
 	if s.corpus == "" {
 		return nil, nil
 	}
-	if tasks, err = readCorpus(s.corpus); err != nil {
+	text, err := os.ReadFile(s.corpus)
+	if err != nil {
 		return nil, err
 	}
-	if s.ranges, err = readRanges(s.corpus, tasks); err != nil {
-		return nil, err
+	entries, err := search.ParseCorpus(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", s.corpus, err)
 	}
-	for _, t := range tasks {
-		if s.ranges[t.plan.String()] == nil && !s.isRecording {
-			return nil, fmt.Errorf("%s has no ranges in %s; use -record", t.name, rangeFile(s.corpus))
-		}
+	for _, e := range entries {
+		tasks = append(tasks, task{name: fmt.Sprintf("%s:%d", s.corpus, e.Line), plan: e.Plan, seed: e.Seed})
 	}
 	return tasks, nil
 }
@@ -104,36 +97,24 @@ func (s *searcher) isAborted() bool {
 func (s *searcher) work(tasks <-chan task) {
 	e, stop := s.newExaminer("")
 	defer stop()
+	e.MustRecur = s.mustRecur
 	for t := range tasks {
-		switch {
-		case !s.isWanted(t.plan):
-		case t.isFromCorpus:
-			s.report(e, t, s.examineCorpusPlan(e, t))
-		default:
-			s.report(e, t, s.examineRandomPlan(e, t))
+		if !s.isWanted(t.plan) {
+			continue
+		}
+		for _, f := range s.examine(e, t) {
+			s.report(e, t, f)
 		}
 	}
 }
 
-// examineCorpusPlan checks or records the activity in a plan, and returns all violations.
-func (s *searcher) examineCorpusPlan(e *search.Examiner, t task) []search.Finding {
-	s.mu.Lock()
-	ranges := s.ranges[t.plan.String()]
-	s.mu.Unlock()
-	if !s.isRecording {
-		return e.ExamineActivity(t.plan, t.seed, ranges)
-	}
-	ranges, findings := e.RecordActivity(t.plan, t.seed, ranges)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.ranges[t.plan.String()] = ranges
-	return findings
-}
-
-// examineRandomPlan adds a plan to the summary, and returns its violations.
-func (s *searcher) examineRandomPlan(e *search.Examiner, t task) []search.Finding {
+// examine returns the findings of a plan, and adds a random plan to the summary.
+func (s *searcher) examine(e *search.Examiner, t task) []search.Finding {
 	numRuns, nodeTime := e.NumRuns, e.NodeTime
 	outcome, findings := e.Examine(t.plan, t.seed)
+	if t.plan.IsFromCorpus {
+		return findings
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.summary.add(outcome)
@@ -142,101 +123,96 @@ func (s *searcher) examineRandomPlan(e *search.Examiner, t task) []search.Findin
 	return findings
 }
 
-// report prints the findings of a plan, with the commands that replay them.
-func (s *searcher) report(e *search.Examiner, t task, findings []search.Finding) {
-	var text strings.Builder
-	for i, f := range findings {
-		if s.mustRecur && !recurs(e, f, t.seed) {
-			fmt.Fprintf(&text, "%s failed %q, but its replays rarely do: %s\n", t.name, f.Check, f.Description)
-		} else {
-			if s.recordFailure(f) && !t.isFromCorpus {
-				f = s.shrink(e, f, t.seed)
-			}
-			fmt.Fprintf(&text, "%s violates %q: %s\n", t.name, f.Check, f.Description)
-		}
-		if i == len(findings)-1 || f.Plan.String() != t.plan.String() {
-			fmt.Fprintf(&text, "  %s\n", s.replayCommand(f.Plan, t.seed))
-		}
+// report records and prints a finding, with the command that replays it. It shrinks the first random
+// plan that fails each check.
+func (s *searcher) report(e *search.Examiner, t task, f search.Finding) {
+	if !f.IsFailure() {
+		s.note(t, f)
+		return
 	}
-	fmt.Print(&text)
+	isFirst := s.recordFailure(f)
+	if isFirst && !t.plan.IsFromCorpus {
+		f = s.shrink(e, f)
+	}
+	fmt.Printf("%s violates %q: %s\n  %s\n", t.name, f.Check, f.Description, s.replayCommand(f))
 }
 
-// recurs reports whether a finding is more than a rare accident. Gossip is random, so a time bound
-// holds only with high probability. A violation that occurs in one run of ten is confirmed with a
-// probability of 2 %, and one that occurs in every other run with a probability of 67 %.
-func recurs(e *search.Examiner, f search.Finding, seed uint64) bool {
-	const (
-		numRecurrences = 3
-		maxReplays     = 3 // for each recurrence
-	)
-	if f.Check.IsStatistical() {
-		return true
+// note records and prints a finding that does not fail the search.
+func (s *searcher) note(t task, f search.Finding) {
+	result := "is worse in"
+	if f.IsRare {
+		result = fmt.Sprintf("failed %q, but its replays rarely do:", f.Check)
 	}
-	for range numRecurrences {
-		if _, hasRecurred := e.Reproduce(f, f.Plan, seed, maxReplays); !hasRecurred {
-			return false
-		}
-	}
-	return true
+	note := fmt.Sprintf("- %s %s %s\n    %s\n", t.name, result, f.Description, s.replayCommand(f))
+	fmt.Print(note)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.notes = append(s.notes, note)
 }
 
-// recordFailure counts a finding, and reports whether it is the first of its kind.
+// recordFailure counts a finding, and reports whether it is the first of its check.
 func (s *searcher) recordFailure(f search.Finding) (isFirst bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numFailures++
-	kind := findingKind{f.Check, f.Metric}
-	isFirst = !s.hasFailed[kind]
-	s.hasFailed[kind] = true
+	isFirst = !s.hasFailed[f.Check]
+	s.hasFailed[f.Check] = true
 	return isFirst
 }
 
-func (s *searcher) replayCommand(plan search.Plan, seed uint64) string {
+func (s *searcher) replayCommand(f search.Finding) string {
 	command := "go run ./sim/cmd/search"
 	if s.subject != search.Current {
 		command += fmt.Sprint(" -subject ", s.subject)
 	}
-	return fmt.Sprintf("%s -seed %d -plan '%s'", command, seed, plan)
+	form := "-plan"
+	if f.Plan.IsFromCorpus {
+		form = "-line"
+	}
+	quoted := strings.ReplaceAll(f.Plan.String(), "'", `'\''`)
+	return fmt.Sprintf("%s -seed %d %s '%s'", command, f.Seed, form, quoted)
 }
 
 // shrink returns a finding of the same kind with a shorter plan, if it finds one in time.
-func (s *searcher) shrink(e *search.Examiner, f search.Finding, seed uint64) search.Finding {
+func (s *searcher) shrink(e *search.Examiner, f search.Finding) search.Finding {
 	const numReplays = 4
 	began := time.Now()
-	search.Shrink(f.Plan, func(plan search.Plan) bool {
-		if time.Since(began) >= s.shrinkTimeout {
-			return false
-		}
-		shorter, hasRecurred := e.Reproduce(f, plan, seed, numReplays)
-		if hasRecurred {
-			f = shorter
+	search.Shrink(f.Plan, func(plan search.Plan) (hasRecurred bool) {
+		if time.Since(began) < s.shrinkTimeout {
+			f, hasRecurred = e.Reproduce(f, plan, numReplays)
 		}
 		return hasRecurred
 	})
 	return f
 }
 
-// finish writes the ranges and the summary, and returns an error if the search has failed.
+// finish writes the summary, and returns an error if the search has failed.
 func (s *searcher) finish() error {
 	var errs []error
 	if s.numFailures > 0 {
 		errs = append(errs, fmt.Errorf("%d violations", s.numFailures))
 	}
-	if s.isRecording && s.corpus != "" {
-		errs = append(errs, os.WriteFile(rangeFile(s.corpus), []byte(s.ranges.String()), 0o666))
+	if !s.isAborted() && s.summary.numPlans > 0 {
+		errs = append(errs, s.writeSummary())
 	}
-	if s.isAborted() || s.summary.numPlans == 0 {
-		return errors.Join(errs...)
-	}
+	fmt.Printf("Failures: %d. Other findings, on the lines that begin with a dash: %d.\n", s.numFailures, len(s.notes))
+	return errors.Join(errs...)
+}
+
+// writeSummary writes the summary of the random plans. It returns an error if they have lost their
+// aim.
+func (s *searcher) writeSummary() error {
 	checks := search.RandomPlanChecks(s.baselines)
-	if len(s.only) == 0 {
-		errs = append(errs, s.summary.checkShares(checks))
-	}
 	text := s.summary.tables(checks)
 	if s.out != "" {
-		text = report.Provenance(s.searchCommand()) + "\n" + text
+		slices.Sort(s.notes)
+		text = report.Provenance(s.searchCommand()) + "\n" + text + "\n" + strings.Join(s.notes, "")
 	}
-	return errors.Join(append(errs, report.Write(s.out, "search.txt", text))...)
+	err := report.Write(s.out, "search.txt", text)
+	if len(s.only) == 0 {
+		err = errors.Join(err, s.summary.checkShares(checks))
+	}
+	return err
 }
 
 // searchCommand returns the command that repeats the search.

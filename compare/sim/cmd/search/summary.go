@@ -36,10 +36,10 @@ func (su *summary) add(outcome search.Outcome) {
 	for check, v := range outcome.Verdicts {
 		t := su.tallies[check]
 		t.boundUsed = max(t.boundUsed, v.BoundUsed)
-		if v.CouldFail || v.Violation != "" {
+		if v.CouldFail || v.Violation != nil {
 			t.numCouldFail++
 		}
-		if v.Violation != "" {
+		if v.Violation != nil {
 			t.numViolated++
 		}
 		su.tallies[check] = t

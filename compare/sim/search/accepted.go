@@ -1,6 +1,6 @@
 package search
 
-// This file lists the known costs, which costs.md explains.
+// This file lists the accepted costs, which accepted.md explains.
 
 import (
 	"math"
@@ -11,7 +11,7 @@ import (
 // cost is a situation in which some metrics may be worse than with v0.7.0, up to a limit. A
 // difference is within the limit if either the ratio or the excess is.
 type cost struct {
-	situation string                  // the beginning of its row in costs.md
+	situation string                  // the beginning of its row in accepted.md
 	applies   func(Plan, *Setup) bool // nil if the cost applies to every plan
 	metrics   []Metric
 	maxRatio  float64
@@ -37,7 +37,9 @@ var costs = []cost{
 	},
 	{
 		situation: "All nodes stop at once",
-		applies:   func(_ Plan, su *Setup) bool { return su.LostHosts > 0 && su.LeaveTimeout < 4*su.roundTrip() },
+		applies: func(_ Plan, su *Setup) bool {
+			return su.LostHosts > 0 && su.LeaveTimeout <= max(time.Second, 4*su.roundTrip())
+		},
 		metrics:   []Metric{metricFailed(callClusterStop, false)},
 		maxExcess: unlimited,
 	},
@@ -72,6 +74,24 @@ var costs = []cost{
 		applies:   func(_ Plan, su *Setup) bool { return !su.isLossless() },
 		metrics:   []Metric{metricFailed(callReliable, false), metricLongest(callReliable, false)},
 		maxExcess: unlimited,
+	},
+	{
+		situation: "The receiver of reliable messages is paused",
+		applies:   hasLongStall,
+		metrics:   []Metric{metricLost(callReliable, true)},
+		maxExcess: unlimited,
+	},
+	{
+		situation: "Under ckit, a node leaves",
+		applies:   func(p Plan, su *Setup) bool { return su.Host == hostCkit && p.hasStep(stepVisits) },
+		metrics:   []Metric{metricSpread},
+		maxExcess: 15,
+	},
+	{
+		situation: "A partition of two dskit nodes",
+		applies:   func(p Plan, su *Setup) bool { return su.Host == hostDskit && su.Nodes == 2 && p.hasStep(stepPartition) },
+		metrics:   []Metric{metricSpread},
+		maxExcess: 10,
 	},
 	{
 		situation: "Two processes have the same name",
@@ -172,6 +192,14 @@ var costs = []cost{
 		maxExcess: unlimited, // guarantee 12 is the limit
 	},
 	{
+		situation: "A writer restarts",
+		applies: func(p Plan, su *Setup) bool {
+			return su.SlowNodes > 0 && p.hasStep(stepImport) && p.hasStep(stepRestart)
+		},
+		metrics:  []Metric{metricConvergence},
+		maxRatio: 6,
+	},
+	{
 		situation: "Gossip is turned off or infrequent",
 		applies:   hasRareGossip,
 		metrics:   []Metric{metricFormation, metricLeaveSeen, metricLongest(callUpdate, false)},
@@ -195,6 +223,17 @@ var costs = []cost{
 		metrics:   []Metric{metricFailed(callClusterStop, false), metricLongest(callClusterStop, false)},
 		maxExcess: unlimited,
 	},
+	{
+		situation: "Mixed cluster",
+		applies:   func(_ Plan, su *Setup) bool { return su.Mixed == Reference && su.roundTrip() > su.config.TCPTimeout },
+		metrics:   []Metric{metricFalsePositives},
+		maxExcess: unlimited,
+	},
+}
+
+// hasLongStall reports whether a node stalls for longer than a sender waits for it.
+func hasLongStall(p Plan, su *Setup) bool {
+	return slices.ContainsFunc(p.Steps, func(st Step) bool { return st.Kind == stepStall && st.For > su.config.TCPTimeout })
 }
 
 // hasSlowHandover reports whether the acks for a leaving node's data take a noticeable time.
@@ -205,7 +244,7 @@ func hasSlowHandover(_ Plan, su *Setup) bool {
 
 // hasShortLeave reports whether a call to Leave has too little time for its usual waits.
 func hasShortLeave(p Plan, su *Setup) bool {
-	return su.LeaveTimeout <= time.Second || p.hasStep(stepLeaveAndJoin)
+	return su.LeaveTimeout <= time.Second || p.hasStep(stepLeaveAndJoin, stepLeaveAndClose)
 }
 
 // mayOvertake reports whether a leave may reach a member before a rebroadcast of the node's last
@@ -230,7 +269,7 @@ func saturatesLink(p Plan, su *Setup) bool {
 // rejoinsWithoutReconcile reports whether nodes join a running cluster in which only push/pulls
 // repair what gossip has missed.
 func rejoinsWithoutReconcile(p Plan, su *Setup) bool {
-	return su.App != appReconcile && (su.RejoinInterval > 0 || p.hasStep(stepRestart, stepRolling, stepLeaveAndJoin))
+	return su.App != appReconcile && (su.RejoinInterval > 0 || p.hasStep(stepRestart, stepRolling, stepLeaveAndJoin, stepVisits))
 }
 
 func hasRareGossip(_ Plan, su *Setup) bool {
