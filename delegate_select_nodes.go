@@ -16,7 +16,7 @@ func (r *effectRunner) selectGossipTargets(k int) []*Node {
 // node is not running. It runs on the gossip lane or on the goroutine of a push/pull round.
 func (r *effectRunner) callSelectNodes(filter targetFilter) *nodeSelection {
 	var candidates []*NodeState
-	r.engine.read(func(q coreQueries, now instant) { candidates = q.candidates(now, r.engine.wallEpoch(now), filter) })
+	r.engine.read(func(q coreQueries, now instant) { candidates = q.candidates(now, r.engine.wallEpoch(), filter) })
 	if len(candidates) == 0 || !r.dispatcher.isRunning() {
 		return nil
 	}

@@ -273,7 +273,7 @@ func memberNames(m *Memberlist) []string {
 func statusOf(m *Memberlist, name string) (s *NodeStatus) {
 	m.engine.step(func(c *core, now instant) {
 		if record := c.memberOrRecent(borrow(name)); record != nil {
-			status := record.status(m.engine.wallEpoch(now))
+			status := record.status(m.engine.wallEpoch())
 			s = &status
 		}
 	})

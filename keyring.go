@@ -245,20 +245,26 @@ func KeyFingerprint(key []byte) string {
 // keyring.
 type keyUsage struct{ packets, streams decryptStats }
 
-// decryptStats holds the number of decryptions and the time of the last one.
+// decryptStats holds the number of decryptions and the time of the last one. That time is stored as
+// an offset on the monotonic clock, so that its age stays correct when the wall clock is set.
 type decryptStats struct {
 	count  atomic.Uint64
-	lastAt atomic.Int64 // Unix nanoseconds; 0 if never
+	origin atomic.Pointer[time.Time] // the time of the first decryption
+	lastAt atomic.Int64              // nanoseconds since origin
 }
 
 func (s *decryptStats) record(at time.Time) {
+	if s.origin.Load() == nil {
+		first := at // a copy, so that later calls do not allocate
+		s.origin.CompareAndSwap(nil, &first)
+	}
 	s.count.Add(1)
-	s.lastAt.Store(at.UnixNano())
+	s.lastAt.Store(int64(at.Sub(*s.origin.Load())))
 }
 
 func (s *decryptStats) load() (count uint64, last time.Time) {
-	if at := s.lastAt.Load(); at != 0 {
-		last = time.Unix(0, at)
+	if origin := s.origin.Load(); origin != nil {
+		last = correctedTime(origin.Add(time.Duration(s.lastAt.Load())), time.Now())
 	}
 	return s.count.Load(), last
 }

@@ -63,7 +63,7 @@ func (m *Memberlist) RotateKey(ctx context.Context, key []byte, within time.Dura
 	var prevDecrypted uint64
 	return ring.runRotationStep(ctx, key, ring.removeOthers, func() time.Duration {
 		// Count what the other keys have decrypted. The times in KeyStatus are not used, because
-		// they come from a clock that can be adjusted.
+		// those of packets come from the transport.
 		numDecrypted := uint64(0)
 		for _, other := range m.KeyringStatus() {
 			if !other.Primary {

@@ -116,21 +116,6 @@ func TestSnapshotDescribesEveryNode(t *testing.T) {
 	})
 }
 
-// The times in a snapshot remain correct after the machine has been suspended or its clock has been
-// set.
-func TestSnapshotTimesFollowWallClock(t *testing.T) {
-	began := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	for what, run := range map[string]struct {
-		now, passed, want time.Duration
-	}{
-		"normal":            {time.Hour, time.Hour + time.Millisecond, 0},
-		"machine suspended": {time.Hour, 9 * time.Hour, 8 * time.Hour},
-		"clock set back":    {time.Hour, -time.Hour, -2 * time.Hour},
-	} {
-		require.Equal(t, began.Add(run.want), correctedEpoch(began, instant(run.now), began.Add(run.passed)), what)
-	}
-}
-
 // Shutdown and cancellation.
 
 // Shutdown leaves no goroutine behind, whichever features are enabled.

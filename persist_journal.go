@@ -27,6 +27,7 @@ type journalFile struct {
 	mu       sync.Mutex // held during a write, which can be slow
 	writable bool       // load found a journal or no file; any other file is not overwritten
 	numSaved int        // journal.numWrites at the last successful write
+	savedAt  time.Time  // the time in the header of that write
 }
 
 func (f *journalFile) path() string { return f.config.PeersFile + ".journal" }
@@ -63,23 +64,30 @@ func (f *journalFile) load() error {
 	if !ok { // the file is missing, or was truncated when the machine stopped
 		return nil
 	}
-	f.engine.step(func(c *core, now instant) { c.restoreJournal(saved, now.add(-max(time.Since(savedAt), 0))) })
+	age := clamp(time.Since(savedAt), 0, maxPeriod) // either process may have had a wrong clock
+	f.engine.step(func(c *core, now instant) { c.restoreJournal(saved, now.add(-age)) })
 	return nil
 }
 
-// save writes the journal if it has changed. A failed write is harmless, and the next call retries
-// it.
+// save writes the journal if it has changed, or if the wall clock has been set, because the next
+// process dates the entries by the time in the header. A failed write is harmless, and the next
+// call retries it.
 func (f *journalFile) save() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.writable {
 		return
 	}
+	if wasClockSet(f.savedAt, time.Now()) {
+		f.numSaved = 0
+	}
 	var snapshot journalSnapshot
 	numRecorded := 0
 	f.engine.read(func(q coreQueries, now instant) { snapshot, numRecorded = q.journalToSave(now, f.numSaved) })
-	if numRecorded != f.numSaved && replaceFile(f.path(), encodeJournal(snapshot, time.Now())) == nil {
+	now := time.Now()
+	if numRecorded != f.numSaved && replaceFile(f.path(), encodeJournal(snapshot, now)) == nil {
 		f.numSaved = numRecorded
+		f.savedAt = now
 	}
 }
 

@@ -44,11 +44,13 @@ const (
 	peersCheckInterval = 100 * time.Millisecond
 )
 
-// savedPeer is an entry of the peers file: a current or recent member and its last address.
+// savedPeer is an entry of the peers file: a current or recent member and its last address. In a
+// running node, lostAt has a monotonic reading, so that setting the wall clock does not change when
+// the peer expires.
 type savedPeer struct {
 	name   string
 	addr   netip.AddrPort
-	lostAt time.Time // UTC, in whole seconds; zero while the peer is a member
+	lostAt time.Time // zero while the peer is a member
 }
 
 func (p *savedPeer) isLost() bool { return !p.lostAt.IsZero() }
@@ -81,7 +83,7 @@ func (p *peersFile) start() {
 	if p.config.PeersFile == "" {
 		return
 	}
-	list := p.load(time.Now().UTC().Truncate(time.Second))
+	list := p.load(time.Now())
 	p.file.written = encodePeers(list, p.file.comments)
 	p.known.Store(&list)
 	p.tasks.start(p.run)
@@ -115,9 +117,11 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 	}
 	p.file.comments = notes
 	for i := range list {
-		if at := list[i].lostAt; at.IsZero() || at.After(now) {
-			list[i].lostAt = now
+		var age time.Duration
+		if list[i].isLost() {
+			age = max(now.Sub(list[i].lostAt), 0)
 		}
+		list[i].lostAt = now.Add(-age)
 	}
 	return list
 }
@@ -269,7 +273,7 @@ func mergePeers(
 		case state == StateLeft, !p.isLost() && state != StateDead:
 			continue
 		case !p.isLost():
-			p.lostAt = now.UTC().Truncate(time.Second)
+			p.lostAt = now
 		case len(members) > 0 && now.Sub(p.lostAt) > retention:
 			continue
 		}
@@ -306,7 +310,7 @@ func encodePeers(list []savedPeer, comments string) string {
 	for _, p := range list {
 		state := "member"
 		if p.isLost() {
-			state = "lost " + p.lostAt.Format(time.RFC3339)
+			state = "lost " + correctedTime(p.lostAt, time.Now()).UTC().Format(time.RFC3339)
 		}
 		line := fmt.Sprintf("%v %s %+q\n", p.addr, state, p.name)
 		if text.Len()+len(line) > maxPeersFileSize {

@@ -38,7 +38,7 @@ func TestPeersFileRemembersDeadPeers(t *testing.T) {
 		testPeer("replaced", 1, peersEpoch), testPeer("of the file", 5, peersEpoch),
 		testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
 	}
-	now := peersEpoch.Add(time.Minute + time.Millisecond)
+	now := peersEpoch.Add(time.Minute)
 	require.Equal(t, []savedPeer{
 		testPeer("there", 1, none), testPeer("died", 3, peersEpoch.Add(time.Minute)), testPeer("of the file", 5, peersEpoch),
 	}, mergePeers(known, members, stateByName, now, time.Hour))

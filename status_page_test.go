@@ -496,7 +496,7 @@ func BenchmarkStatusCopy5000(b *testing.B) {
 	list := m.preallocStatuses()
 	b.ReportAllocs()
 	for b.Loop() {
-		m.engine.read(func(q coreQueries, now instant) { list = q.appendStatuses(list[:0], m.engine.wallEpoch(now)) })
+		m.engine.read(func(q coreQueries, _ instant) { list = q.appendStatuses(list[:0], m.engine.wallEpoch()) })
 	}
 }
 

@@ -79,12 +79,13 @@ func millis32(d time.Duration) uint32 {
 	return uint32(clamp(int64(d/time.Millisecond), 0, math.MaxUint32))
 }
 
-// unixSeconds returns t as Unix time in seconds, rounded to the millisecond, or 0 for the zero
-// time.
+// unixSeconds returns t as Unix time in seconds on the current wall clock, rounded to the
+// millisecond, or 0 for the zero time.
 func unixSeconds(t time.Time) float64 {
 	if t.IsZero() {
 		return 0
 	}
+	t = correctedTime(t, time.Now())
 	return float64(t.Round(time.Millisecond).UnixMilli()) / 1e3 // UnixNano overflows after 2262
 }
 
@@ -102,11 +103,19 @@ func timeOrNil(t time.Time) *time.Time {
 	return &t
 }
 
-// correctedEpoch adjusts epoch for the drift between the core's clock, which reads now, and the
-// wall clock, which reads wallNow. The two drift apart because the core's clock can stop while the
-// machine is suspended, and because the wall clock can be adjusted. The correction is truncated to
-// whole seconds, so that repeated calls convert an instant to the same time.
-func correctedEpoch(epoch time.Time, now instant, wallNow time.Time) time.Time {
-	wallElapsed := wallNow.Round(0).Sub(epoch.Round(0)) // Round(0) strips the monotonic reading
-	return epoch.Add((wallElapsed - time.Duration(now)).Truncate(time.Second))
+// wasClockSet reports whether the wall clock and the monotonic clock have drifted apart by at least
+// a second between t and now. They do when the wall clock is set, and when the monotonic clock
+// stops while the machine is suspended. It returns false if t does not have a monotonic reading.
+func wasClockSet(t, now time.Time) bool {
+	wallElapsed := now.Round(0).Sub(t.Round(0)) // Round(0) strips the monotonic reading
+	return (wallElapsed - now.Sub(t)).Abs() >= time.Second
+}
+
+// correctedTime returns t as it reads on the wall clock of now, if that clock has been set since t.
+// The monotonic reading stays the same, and therefore so does the result of time.Since.
+func correctedTime(t, now time.Time) time.Time {
+	if !wasClockSet(t, now) {
+		return t
+	}
+	return now.Add(t.Sub(now))
 }
