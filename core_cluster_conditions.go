@@ -16,6 +16,7 @@ type clusterConditions struct {
 	*coreContext
 
 	loss               lossHistory
+	streamFailure      streamFailure
 	unverifiedFailedAt instant // when a probe of an unverified member last failed; 0 if never
 	ackWithoutDigestAt instant // when an ack without a digest last arrived; 0 if never
 	massJoinAt         instant // when a remote state last had many new members; 0 if never
@@ -70,11 +71,31 @@ func (l *lossHistory) record(clean bool) {
 // true one time in 8, and at 25% loss one time in 700.
 func (l *lossHistory) isLow() bool { return bits.OnesCount16(uint16(*l)) >= 15 }
 
+// noteStreamFailure records that a state exchange did not reach n, if n is alive. healthScore is
+// the local health score.
+func (cc *clusterConditions) noteStreamFailure(n *Node, healthScore int) {
+	if m := cc.table.find(borrow(n.Name)); m != nil && m.state() == StateAlive {
+		cc.streamFailure = streamFailure{peer: n.Name, wereProbesClean: cc.loss.isLow() && healthScore == 0}
+	}
+}
+
+// noteStreamSuccess records that a state exchange that the local node initiated has reached n.
+func (cc *clusterConditions) noteStreamSuccess(n *Node) {
+	cc.streamFailure.reachedOthers = true
+	if cc.streamFailure.peer == n.Name {
+		cc.streamFailure = streamFailure{}
+	}
+}
+
 // connectivity collects the evidence of blocked UDP or TCP traffic.
 func (c *core) connectivity(now instant, peer string, maxAge time.Duration) connectivity {
-	result := connectivity{numTCPOnlyProbes: c.prober.numTCPOnlyProbes, udpOnly: c.udpOnlyMembers(now, maxAge)}
+	result := connectivity{
+		numTCPOnlyProbes: c.prober.numTCPOnlyProbes, udpOnly: c.udpOnlyMembers(now, maxAge),
+		streamFailure: c.cluster.streamFailure,
+	}
 	if m := c.table.find(borrow(peer)); m != nil && m.state() == StateAlive {
 		result.peerAckedAt = m.acks.lastAckAt
+		result.numTCPOnlyPeerProbes = int(m.detectorView().numTCPOnlyProbes)
 	}
 	return result
 }

@@ -30,9 +30,12 @@ func isTimeout(err error) bool {
 // syscall do not match any error that a socket returns.
 const (
 	winSharingViolation = 32 // another process has the file open
+	winTooManyFiles     = 10024
 	winAddrInUse        = 10048
+	winAddrNotAvail     = 10049
 	winConnAborted      = 10053
 	winConnReset        = 10054
+	winNoBufferSpace    = 10055
 	winShutdown         = 10058
 	winConnRefused      = 10061
 	winHostUnreach      = 10065
@@ -53,6 +56,20 @@ func isConnRefused(err error) bool {
 func isPeerAbsent(err error) bool {
 	return isConnRefused(err) || isTimeout(err) ||
 		errors.Is(err, syscall.EHOSTUNREACH) || isWindowsError(err, winHostUnreach)
+}
+
+// isLocalLimit reports whether a dial failed because the local host lacks file descriptors, memory
+// or a local address and port.
+func isLocalLimit(err error) bool {
+	limits := []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EADDRNOTAVAIL}
+	return slices.ContainsFunc(limits, func(limit error) bool { return errors.Is(err, limit) }) ||
+		isAddrInUse(err) || isWindowsError(err, winTooManyFiles, winAddrNotAvail, winNoBufferSpace)
+}
+
+// isHandshakeFailure reports whether a dial of TLSTransport failed after TCP had connected.
+func isHandshakeFailure(err error) bool {
+	var op *net.OpError
+	return errors.As(err, &op) && op.Net == "tls"
 }
 
 // isConnReset reports whether err means that the peer closed a connection that was in use.

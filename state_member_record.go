@@ -39,12 +39,18 @@ type detectorState struct {
 	sentDigest    bool            // the member's last ack while sending was slow had a digest
 	rttBackoff    uint8           // consecutive acks without an RTT sample, up to maxRTTBackoff
 
+	numTCPOnlyProbes uint8 // consecutive probes acked only over a stream, up to minTCPOnlyProbes
+
 	admissionDeadline instant    // until then, the unadmitted update holds back a leave
 	heldLeave         *heldLeave // non-nil while a leave is held back
 }
 
 // maxRTTBackoff is the maximum number of times that the adaptive probe timeout is doubled.
 const maxRTTBackoff = 3
+
+// minTCPOnlyProbes is the number of consecutive probes that must be acked only over a stream before
+// UDP counts as blocked. Packet loss alone often causes one such probe.
+const minTCPOnlyProbes = 3
 
 func (m *member) state() NodeStateType { return m.node.State }
 

@@ -4,6 +4,7 @@ package memberlist
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -265,15 +267,16 @@ func TestStatusReportsNameConflict(t *testing.T) {
 }
 
 // dialFailingTransport fails to open streams to the address in its to field while that field is
-// set, or to all addresses if the address is empty.
+// set, or to all addresses if the address is empty. The error is err, or else a timeout.
 type dialFailingTransport struct {
 	*MockTransport
-	to atomic.Pointer[string]
+	to  atomic.Pointer[string]
+	err error
 }
 
 func (n *dialFailingTransport) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
 	if blockedAddr := n.to.Load(); blockedAddr != nil && (*blockedAddr == to.Addr || *blockedAddr == "") {
-		return nil, errors.New("i/o timeout")
+		return nil, cmp.Or(n.err, errors.New("i/o timeout"))
 	}
 	return n.MockTransport.DialAddressTimeout(to, timeout)
 }
@@ -343,6 +346,101 @@ func TestStatusDiagnosesBlockedOutboundTCP(t *testing.T) {
 	})
 }
 
+// startWithFailingDials starts a cluster of three nodes that has been running for a minute. It
+// returns the status page and the transport of the first node, whose dials can fail with err.
+func startWithFailingDials(c *testCluster, err error) (http.Handler, *dialFailingTransport) {
+	transport := &dialFailingTransport{err: err}
+	m := c.addNode("x", func(cfg *Config) {
+		transport.MockTransport = cfg.Transport.(*MockTransport)
+		cfg.Transport = transport
+	})
+	joinNode(c.t, c.addNode("a"), m)
+	joinNode(c.t, c.addNode("b"), m)
+	time.Sleep(time.Minute)
+	return m.StatusHandler(StatusOptions{}), transport
+}
+
+// watchVerdicts returns the headlines and reasons that the page shows during d, one verdict a line.
+func watchVerdicts(t *testing.T, page http.Handler, d time.Duration) string {
+	const interval = 10 * time.Second
+	var lines strings.Builder
+	for range d / interval {
+		time.Sleep(interval)
+		fmt.Fprintln(&lines, verdictOf(t, page))
+	}
+	return lines.String()
+}
+
+func TestStatusDoesNotBlameFirewallForLocalLimit(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		err := &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("socket", syscall.EMFILE)}
+		page, transport := startWithFailingDials(c, err)
+		transport.to.Store(new(string))
+		verdicts := watchVerdicts(t, page, 2*time.Minute)
+		require.Regexp(t, "Connections fail .*"+syscall.EMFILE.Error(), verdicts)
+		require.NotRegexp(t, "blocked|firewall", verdicts)
+
+		alone := c.addNode("alone", func(cfg *Config) {
+			failing := &dialFailingTransport{MockTransport: cfg.Transport.(*MockTransport), err: err}
+			failing.to.Store(new(string))
+			cfg.Transport = failing
+			cfg.Seeds = []string{"127.0.0.1:1"}
+		})
+		time.Sleep(time.Minute)
+		require.Equal(t, "Connections fail", verdictOf(t, alone.StatusHandler(StatusOptions{})).Text)
+	})
+}
+
+// A dial that times out during packet loss does not show a blocked port, even after the loss ends.
+func TestStatusDoesNotBlameFirewallForDialDuringPacketLoss(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		page, transport := startWithFailingDials(c, os.ErrDeadlineExceeded)
+		c.network.SetLoss(0.4)
+		time.Sleep(30 * time.Second)
+		transport.to.Store(new(string))
+		verdicts := watchVerdicts(t, page, 2*time.Minute)
+		transport.to.Store(nil)
+		c.network.SetLoss(0)
+		verdicts += watchVerdicts(t, page, time.Minute)
+		require.Contains(t, verdicts, "i/o timeout. Packet loss")
+		require.NotContains(t, verdicts, "TCP is blocked")
+	})
+}
+
+func TestStatusStopsReportingBlockedTCPSoonAfterItEnds(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		page, transport := startWithFailingDials(newTestCluster(t), nil)
+		transport.to.Store(new(string))
+		require.Contains(t, watchVerdicts(t, page, 2*time.Minute), "TCP is blocked")
+		transport.to.Store(nil)
+		time.Sleep(time.Minute)
+		require.NotContains(t, watchVerdicts(t, page, 3*time.Minute), "TCP is blocked")
+	})
+}
+
+func TestStatusDoesNotBlameFirewallForOneLostProbe(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		page := c.grow(2)[0].StatusHandler(StatusOptions{})
+		time.Sleep(time.Minute)
+		c.network.SetLoss(1)
+		waitUntil(t, time.Minute, "a probe succeeds only over TCP", func() bool { return verdictOf(t, page).Level != "good" })
+		c.network.SetLoss(0)
+		verdicts := watchVerdicts(t, page, time.Minute)
+		require.Contains(t, verdicts, "Packets do not arrive")
+		require.NotContains(t, verdicts, "UDP is blocked")
+	})
+}
+
+func TestStatusLabelsBytesOnStreams(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		text := statusText(t, newTestCluster(t).grow(2)[0].StatusHandler(StatusOptions{}), "")
+		require.Regexp(t, `bytes sent on streams \d+ B bytes received on streams \d+ B`, text)
+	})
+}
+
 // While the peers file cannot be written, the page shows the problem and the log repeats it once an
 // hour.
 func TestStatusReportsUnwritablePeersFile(t *testing.T) {
@@ -401,7 +499,8 @@ func TestStatusDoesNotMentionUDPForBlockedTLSConnections(t *testing.T) {
 			require.NotContains(t, fmt.Sprint(verdict), "UDP")
 			headlines = append(headlines, verdict.Text)
 		}
-		require.Contains(t, headlines, "TCP is blocked")
+		require.Contains(t, headlines, "Connections fail")
+		require.NotContains(t, headlines, "TCP is blocked", "only the handshake fails")
 	})
 }
 

@@ -291,6 +291,11 @@ var unlistedMetrics = []string{
 	"push pull last success", "tls certificate expiry", "tls certificate due", "warnings",
 }
 
+// metricRowNames holds the row name of each metric whose own name misleads without its unit.
+var metricRowNames = map[string]string{
+	"streams sent": "bytes sent on streams", "streams received": "bytes received on streams",
+}
+
 // Figures returns the table rows for the nonzero metrics. A count shares a row with the
 // corresponding bytes or time.
 func (v *statusView) Figures() (rows []metricRow) {
@@ -301,6 +306,7 @@ func (v *statusView) Figures() (rows []metricRow) {
 		if slices.Contains(unlistedMetrics, name) || m.Value == 0 {
 			continue
 		}
+		name = cmp.Or(metricRowNames[name], name)
 		if kind != "" {
 			name += ": " + kind
 		}
