@@ -81,13 +81,13 @@ restarted, moved, left, frozen, slow, cut-off, split, one-way, udp-blocked, tcp-
 Examples:
 
 $ memberlist why -since 24h 10.0.0.5
-Queried 3 members at 2026-12-22 13:45:09 UTC.
+Queried 2 members and 1 dead node at 2026-12-22 13:45:09 UTC.
 
 2026-12-22 13:45:00  c is dead; its host refuses connections, so the process has probably exited. It became suspect at 13:45:00 and was declared dead at 13:45:04. It has not rejoined.
   → Check the application's log for a crash and the kernel log for an out-of-memory kill. Then restart it.
 
 $ memberlist why 10.0.0.5 b
-Queried 3 members at 2026-12-22 13:45:10 UTC.
+Queried 2 members and 1 dead node at 2026-12-22 13:45:10 UTC.
 c is listed as dead and refused the connection.
 The journals show no incident involving b since 2026-12-22 13:44:43.
 `,
