@@ -230,3 +230,18 @@ func TestWhyFindsLossInSavedJournal(t *testing.T) {
 	s["x"].startedAt = at(100)
 	require.Equal(t, []string{"loss"}, kindsOf(s.explain()))
 }
+
+// The last saved entry of a killed process can precede its own death.
+func TestWhyCountsMemberKilledDuringPartitionAsPartitioned(t *testing.T) {
+	s := newPartition(60)
+	s["a"].startedAt = at(30)
+	s["a"].entries = slices.DeleteFunc(s["a"].entries, func(e journalEntry) bool { return !e.isDeath() })
+	s.add("a", journalEntry{about: "a", firstAt: at(-100), at: at(-100), from: memberlist.StateDead})
+	for i := range 3 {
+		s["a"].entries[i].firstAt, s["a"].entries[i].at = at(-1), at(-1)
+	}
+	found := s.explain()
+	require.Equal(t, []string{"split"}, kindsOf(found))
+	require.Contains(t, found[0].Nodes, "a")
+	require.Contains(t, found[0].Text, " a, b and c on ")
+}
