@@ -97,3 +97,19 @@ func TestJournalFileDamagedIsReplacedForeignIsKept(t *testing.T) {
 		require.Equal(t, !file.ours, string(text) == file.text, name)
 	}
 }
+
+// The period without acks has not ended, so it is not an entry of the journal yet.
+func TestJournalFileKeepsIsolationAtClose(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "peers")
+		c := newTestCluster(t)
+		m := c.addNode("a", func(cfg *Config) { cfg.PeersFile = path })
+		joinNode(t, c.addNode("b"), m)
+		joinNode(t, c.addNode("c"), m)
+		time.Sleep(10 * time.Second)
+		c.network.Partition([]string{"a"})
+		time.Sleep(5 * time.Second)
+		_ = m.Close() // no member confirms the leave
+		require.Contains(t, readJournalSummary(t, path), "a heard nobody")
+	})
+}
