@@ -10,7 +10,7 @@ package memberlist
 //     (W57), and by then the initiator may have sent its first message.
 //   - It is on the alive lane, waiting for the AliveDelegate.
 //
-// The corresponding rule for leave messages is in state_held_leave.go.
+// The corresponding rule for leave messages is in leave_pending_update.go.
 
 import (
 	"context"

@@ -1,7 +1,7 @@
 package memberlist
 
 // This file limits the copies of broadcasts that gossip would send only once or twice, because such
-// an application may not expect duplicates; see handover_round.go.
+// an application may not expect duplicates; see leave_handover_round.go.
 //
 // A round still contacts several members concurrently, since it would otherwise find the members
 // that are leaving or lost one at a time, and miss its deadlines when a cluster stops. The surplus

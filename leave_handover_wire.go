@@ -1,6 +1,6 @@
 package memberlist
 
-// This file encodes the messages of a handover (W110 to W112); see handover.go.
+// This file encodes the messages of a handover (W110 to W112); see leave_handover.go.
 
 import (
 	"crypto/sha256"

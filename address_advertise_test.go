@@ -1,7 +1,7 @@
 package memberlist
 
 // This file tests when a node changes its advertised address. The tests that need real interfaces
-// and routes are in net_advertise_addr_linux_test.go.
+// and routes are in address_advertise_linux_test.go.
 
 import (
 	"net"

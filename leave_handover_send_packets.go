@@ -1,6 +1,6 @@
 package memberlist
 
-// This file sends the data of a handover to one member in packets; see handover_send.go.
+// This file sends the data of a handover to one member in packets; see leave_handover_send.go.
 
 import (
 	"context"

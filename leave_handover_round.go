@@ -1,6 +1,6 @@
 package memberlist
 
-// This file chooses the recipients of a handover, and decides its result; see handover.go.
+// This file chooses the recipients of a handover, and decides its result; see leave_handover.go.
 
 import (
 	"context"

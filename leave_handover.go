@@ -8,12 +8,12 @@ package memberlist
 // handover.wait is its event loop. Other goroutines call the application or do I/O, and only send
 // events to that loop.
 //
-//   - handover_timeline.go has the deadlines.
-//   - handover_collect.go takes the broadcasts from the Delegate.
-//   - handover_round.go chooses the recipients, and decides the result.
+//   - leave_timeline.go has the deadlines.
+//   - leave_handover_collect.go takes the broadcasts from the Delegate.
+//   - leave_handover_round.go chooses the recipients, and decides the result.
 //   - handover_standby.go keeps the recipients of the broadcasts to the number of copies.
-//   - handover_send.go and handover_send_packets.go send the data to one recipient.
-//   - handover_receive.go, handover_recent_packets.go and handover_backlog.go are the recipient's
+//   - leave_handover_send.go and leave_handover_send_packets.go send the data to one recipient.
+//   - leave_handover_receive.go, handover_recent_packets.go and handover_backlog.go are the recipient's
 //     side.
 
 import (

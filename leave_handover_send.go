@@ -1,6 +1,6 @@
 package memberlist
 
-// This file sends the data of a handover to one recipient; see handover.go.
+// This file sends the data of a handover to one recipient; see leave_handover.go.
 //
 // Streams are preferred, because they have flow control, carry data of any size, and do not share a
 // queue with packets to lost hosts. A transfer first sends an offer, an empty request that shows

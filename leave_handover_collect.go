@@ -1,6 +1,6 @@
 package memberlist
 
-// This file takes the queued broadcasts from the Delegate for a handover; see handover.go.
+// This file takes the queued broadcasts from the Delegate for a handover; see leave_handover.go.
 //
 // The Delegate interface shows the end of a backlog only by an empty result, and some delegates
 // never return one: they send a heartbeat with every call, or fill whatever space they are offered.

@@ -6,7 +6,7 @@ package memberlist
 // state (W51, W94).
 //
 // A state exchange is a stream on which two nodes send each other their member lists, for joins and
-// anti-entropy. It is either a push/pull (net_pushpull.go) or a delta sync (net_deltasync.go).
+// anti-entropy. It is either a push/pull (anti_entropy_pushpull.go) or a delta sync (anti_entropy_deltasync.go).
 
 import (
 	"cmp"

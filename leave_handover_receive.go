@@ -1,6 +1,6 @@
 package memberlist
 
-// This file is the receiving side of a handover; see handover.go.
+// This file is the receiving side of a handover; see leave_handover.go.
 
 import (
 	"context"
