@@ -3,7 +3,7 @@ package memberlist
 // This file is the shell's side of dissemination: it builds and sends the packets of a gossip
 // round, and fetches user broadcasts from the Delegate.
 //
-// For each round, the core chooses two lists of targets (see gossip.go): ring successors for
+// For each round, the core chooses two lists of targets (see broadcast.go): ring successors for
 // membership updates, and members in round-robin order for user broadcasts. Updates are sent
 // immediately, while the Delegate is called on the gossip lane; see effectRunner.runGossipRound.
 // Piggybacking on pings and acks is done by outbound.send.
