@@ -130,3 +130,38 @@ func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, m
 func (a *selfAnnouncer) isLeaving() bool {
 	return a.numLeavesEnded.Load() != a.numLeavesBegun.Load() || a.engine.self.Load().isGone()
 }
+
+// awaitGossip waits until the events that precede an announcement have been delivered, and then
+// until the announcement has been gossiped or there are no peers left to receive it. If the
+// deadline passes, it returns timeoutErr.
+//
+// While an event callback is slow, it instead sends the announcement to a few members immediately
+// and returns, because an application may make this call from each of a thousand events.
+func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeoutErr error) error {
+	ctx, cancel := ensureDeadline(ctx, max(defaultWaitTimeout, 100*m.config.GossipInterval))
+	defer cancel()
+	if m.events.wait(ctx, a.eventSeq) != nil {
+		return waitError(ctx, timeoutErr)
+	}
+	m.engine.step(func(c *core, _ instant) { c.addGossipWaiters(1) })
+	defer m.engine.step(func(c *core, _ instant) { c.addGossipWaiters(-1) })
+	for {
+		changed := m.engine.viewChanged()
+		if a.sent == nil || m.NumMembers() <= 1 {
+			return nil
+		}
+		if m.events.overdue.Load() {
+			m.engine.step(func(c *core, now instant) { c.gossipNow(now, triggerUrgentUpdate) })
+			return nil
+		}
+		select {
+		case <-a.sent:
+			return nil
+		case <-changed:
+		case <-ctx.Done():
+			return waitError(ctx, timeoutErr)
+		case <-m.lifecycle.ctx.Done():
+			return ErrShutdown
+		}
+	}
+}

@@ -254,3 +254,38 @@ func (ps pushPullStream) recordsWithTombstones() []nodeRecord {
 	}
 	return all
 }
+
+// Sync runs a push/pull with node immediately, like the one that runs every
+// Config.PushPullInterval. Each side receives the other's member list and the user state from the
+// other's [Delegate]. The node does not have to be a member. If the local node knows a node with
+// that name, Sync contacts the current address of that node. Otherwise it uses the address in the
+// argument.
+//
+// Sync returns after the local MergeRemoteState has returned and the resulting events have been
+// delivered; see [EventDelegate]. The peer may still be merging. Connecting, sending and receiving
+// may each take up to Config.TCPTimeout, and longer while a large state makes progress.
+//
+// Sync fails with the same errors as a join, such as [UnreachableError], [RemoteError],
+// [RejectedError], [ErrTooLarge] and [ErrDecrypt], or with [ErrShutdown], [ErrTimeout] or the
+// context's error.
+func (m *Memberlist) Sync(ctx context.Context, node *Node) error {
+	if err := m.lifecycle.checkRunning(); err != nil {
+		return err
+	}
+	if node != nil {
+		node = cmp.Or(m.engine.nodeNamed(node.Name), node)
+	}
+	node, err := m.locate(node)
+	if err != nil {
+		return err
+	}
+	_, err = runDetached(&m.nodeDeps, ctx, func(ctx context.Context) (struct{}, error) {
+		eventSeq, err := m.streams.pushPullWith(ctx, node)
+		if err == nil {
+			// The push/pull has succeeded, even if ctx ends before its events are delivered.
+			_ = m.events.wait(ctx, eventSeq)
+		}
+		return struct{}{}, m.lifecycle.wrapError(ctx, err)
+	})
+	return err
+}

@@ -9,28 +9,6 @@ import (
 	"math/rand/v2"
 )
 
-// Create starts a node and returns it. The node is the only member of its cluster until it joins
-// other nodes or they join it. Create copies conf; see [Config] for what remains shared.
-//
-// Create calls AttachMemberlist if the Delegate is an [AttachableDelegate], and then calls
-// Delegate.NodeMeta and AliveDelegate.NotifyAlive for the local node. It returns after
-// EventDelegate.NotifyJoin has been called for the local node. If the AliveDelegate rejects the
-// local node, Create still succeeds, but the node starts as if it had left: it is not a member, and
-// Join tries again to make it one.
-//
-// Create fails if:
-//
-//   - the configuration is invalid,
-//   - the sockets cannot be opened,
-//   - the metadata is too large ([ErrTooLarge]),
-//   - the node's address is outside Config.CIDRsAllowed ([ErrRejected]),
-//   - Config.Transport was shut down or is in use by another node, or
-//   - AttachMemberlist returns an error.
-//
-// After a failure, nothing is left running. Config.Transport remains open and can be passed to
-// Create again.
-func Create(conf *Config) (*Memberlist, error) { return create(conf, newRandomFor(conf)) }
-
 // create implements Create, with random as the node's source of randomness.
 func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	if err := conf.validate(); err != nil {

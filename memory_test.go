@@ -813,3 +813,22 @@ func (k *retainer) joinRejectingPeer(c *testCluster, m *Memberlist) {
 	_, err := m.Join([]string{fmt.Sprintf("127.0.0.1:%d", p.transport.port)})
 	k.keepError("error of Join", err)
 }
+
+// Every member that has been probed has ackStats, so they and the record must stay small.
+func TestMemoryMemberRecordIsSmall(t *testing.T) {
+	require.EqualValues(t, 16, unsafe.Sizeof(ackStats{}))
+	require.LessOrEqual(t, unsafe.Sizeof(member{}), uintptr(48))
+}
+
+// A member that acks its probes does not need any memory besides its record.
+func TestMemoryAckAllocatesNoDetectorState(t *testing.T) {
+	c := newTestCore(t)
+	c.addMembers("x")
+	c.startProbeOf("x")
+	c.advanceAndSend(time.Millisecond, nil)
+	c.receiveAck(c.prober.round.probe)
+	m := c.find("x")
+	require.Equal(t, time.Millisecond, srttOf(m))
+	require.True(t, m.isVerified())
+	require.Nil(t, m.detector)
+}

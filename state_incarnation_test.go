@@ -10,7 +10,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -72,128 +71,6 @@ func TestMessagesBeforeFirstAnnouncementAreIgnored(t *testing.T) {
 	c.announceSelf(c.now, addrOfTestNode("me"), 7946, nil, fromMessage, nil)
 	require.Equal(t, "alive@1", c.view("me"))
 	requireLen(t, c.table.order, 1)
-}
-
-// Alive messages about the local node.
-
-func TestAliveAboutSelfEchoIsIgnored(t *testing.T) {
-	c := newTestCore(t)
-	c.receiveAlive("me", 1)
-	require.Empty(t, c.takeBroadcasts())
-	require.Empty(t, c.takeEvents())
-	require.Zero(t, c.health.score)
-}
-
-func TestAliveAboutSelfIsIgnoredIfOlder(t *testing.T) {
-	c := newTestCore(t)
-	c.refuter.refute(c.now, 7)
-	c.discardOutput()
-	score := c.health.score
-	c.receiveAlive("me", 7, withMeta("old"))
-	require.Equal(t, "alive@8", c.view("me"))
-	require.Empty(t, c.takeBroadcasts())
-	require.Equal(t, score, c.health.score)
-}
-
-func TestAliveAboutSelfIsRefutedIfDifferent(t *testing.T) {
-	for name, tc := range map[string]struct {
-		incarnation uint32
-		change      func(*alive)
-		refuted     uint32
-		level       slog.Level
-	}{
-		"different metadata": {1, withMeta("other"), 2, slog.LevelWarn},
-		"different versions": {1, withPMax(4), 2, slog.LevelWarn},
-		"newer":              {9, func(*alive) {}, 10, slog.LevelDebug},
-		"much newer":         {1 + incarnationWindow, func(*alive) {}, 2 + incarnationWindow, slog.LevelDebug},
-	} {
-		c := newTestCore(t)
-		c.receiveAlive("me", tc.incarnation, tc.change)
-		require.Equal(t, fmt.Sprintf("alive@%d", tc.refuted), c.view("me"), name)
-		require.Equal(t, []string{fmt.Sprintf("alive me@%d", tc.refuted)}, c.takeBroadcasts(), name)
-		require.Empty(t, c.takeEvents(), name)
-		require.Equal(t, 1, c.health.score, name)
-		require.Equal(t, 1, c.fx.metrics.counts[aliveMessages], "%s: a refuted message is counted too", name)
-		logs := c.takeLogs(tc.level)
-		requireLen(t, logs, 1, name)
-		require.True(t, strings.HasPrefix(logs[0], "Refuting an alive message for 'me'"), logs[0])
-	}
-}
-
-// Metadata is quoted in Go syntax, so that the log line is readable whatever it contains.
-func TestAliveAboutSelfLogsQuotedMetadata(t *testing.T) {
-	c := newTestCore(t)
-	c.receiveAlive("me", 1, withMeta("{\"role\":\"\xff\"}"))
-	require.Contains(t, c.takeLogs(slog.LevelWarn)[0], `meta:("{\"role\":\"\xff\"}" VS ""), vsn:(`)
-}
-
-func TestAliveAboutSelfIsIgnoredAfterLeave(t *testing.T) {
-	c := newTestCore(t)
-	c.leaver.leave(c.now, time.Second)
-	c.discardOutput()
-	c.receiveAlive("me", 9)
-	c.receiveAlive("me", 9, withPort(1))
-	require.Equal(t, "left@1", c.view("me"))
-	require.Empty(t, c.takeBroadcasts())
-	require.Empty(t, c.takeEvents())
-}
-
-// Refutation.
-
-func TestRefutationIgnoresOutdatedAccusations(t *testing.T) {
-	c := newTestCore(t)
-	c.refuter.refute(c.now, 5)
-	c.discardOutput()
-	c.receiveSuspect("me", 5, "a")
-	c.receiveDead("me", 5, "a")
-	require.Equal(t, "alive@6", c.view("me"))
-	require.Empty(t, c.takeBroadcasts())
-	require.Equal(t, 1, c.health.score)
-}
-
-func TestRefutationOfDeadMessage(t *testing.T) {
-	for from, level := range map[string]slog.Level{"a": slog.LevelWarn, "me": slog.LevelDebug} {
-		c := newTestCore(t)
-		c.receiveDead("me", 9, from)
-		require.Equal(t, "alive@10", c.view("me"), "even a leave in the node's own name is refuted")
-		require.Equal(t, []string{"alive me@10"}, c.takeBroadcasts())
-		require.Empty(t, c.takeEvents())
-		require.Equal(t, 1, c.health.score)
-		require.Equal(t, []string{fmt.Sprintf("Refuting a dead message (from: %s)", from)}, c.takeLogs(level))
-	}
-}
-
-func TestRefutationExceedsAccusedIncarnation(t *testing.T) {
-	c := newTestCore(t)
-	for _, tc := range []struct{ accusation, refuted uint32 }{{1, 2}, {1, 3}, {9, 10}, {8, 11}, {11, 12}, {13, 14}} {
-		c.refuter.refute(c.now, tc.accusation)
-		require.Equal(t, fmt.Sprintf("alive@%d", tc.refuted), c.view("me"))
-	}
-	require.Equal(t, 6, c.health.score)
-}
-
-func TestRefutationCarriesAddressMetaAndVersions(t *testing.T) {
-	c := newTestCore(t)
-	c.announceSelf(c.now, []byte{10, 0, 0, 9}, 8301, []byte("meta"), fromMessage, nil)
-	c.discardOutput()
-	c.receiveSuspect("me", 2, "a")
-	var a alive
-	err := a.decode(c.updateQueue().GetBroadcasts(0, 1400)[0][1:])
-	require.NoError(t, err)
-	require.Equal(t, alive{
-		Incarnation: 3, Node: borrow("me"), Addr: []byte{10, 0, 0, 9}, Port: 8301, Meta: []byte("meta"), Vsn: testVersions(),
-	}, a)
-}
-
-// An update about a node whose name is the local node's IP address does not replace the local
-// node's refutation.
-func TestRefutationIsNotReplacedByOtherUpdates(t *testing.T) {
-	c := newTestCore(t)
-	address := c.self.node.Addr.String()
-	c.addMembers(address)
-	c.receiveSuspect("me", 1, "a")
-	c.receiveAlive(address, 2, withMeta("new"))
-	require.Equal(t, []string{"alive " + address + "@2", "alive me@2"}, sortedCopy(c.takeBroadcasts()))
 }
 
 // The incarnation window.

@@ -197,3 +197,47 @@ func TestMemberTableSnapshotReflectsLastChange(t *testing.T) {
 		require.Equal(t, map[string]string{"me": "", "a": "new", "late": ""}, shown())
 	}
 }
+
+// Random selection of members.
+
+// pickRandom returns distinct, eligible members, and picks each of them equally often.
+func TestPickRandomIsUniformAndDistinct(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{2, 5, 9, 10, 40} {
+		c := newTestCore(t)
+		c.addMembers(nodeNames("n", size-1)...)
+		counts := map[string]int{}
+		const rounds = 6000
+		for range rounds {
+			chosen := c.pickRandom(3, func(m *member) bool { return m != c.self })
+			requireLen(t, chosen, min(3, size-1))
+			for i, m := range chosen {
+				require.NotSame(t, c.self, m)
+				require.False(t, slices.Contains(chosen[:i], m))
+				counts[m.node.Name]++
+			}
+		}
+		requireLen(t, counts, size-1)
+		want := rounds * min(3, size-1) / (size - 1)
+		for name, n := range counts {
+			require.InDelta(t, want, n, float64(want)/4, "%s in a cluster of %d", name, size)
+		}
+	}
+}
+
+func TestPickRandomWithFewEligibleMembers(t *testing.T) {
+	c := newTestCore(t)
+	c.addMembers(nodeNames("n", 5)...)
+	eligible := func(m *member) bool { return m.node.Name == "n002" }
+	for i := range 300 {
+		requireLen(t, c.pickRandom(1+i%3, eligible), 1, "the only eligible member is found")
+	}
+	require.Empty(t, c.pickRandom(0, eligible))
+	require.Empty(t, c.pickRandom(-1, eligible))
+	require.Empty(t, c.pickRandom(3, func(*member) bool { return false }))
+
+	c.addMembers(nodeNames("m", 200)...)
+	tries := 0
+	require.Empty(t, c.pickRandom(3, func(*member) bool { tries++; return false }))
+	require.Equal(t, 206, tries, "each member is examined once")
+}

@@ -147,3 +147,34 @@ func newView(members []*Node) View {
 	}
 	return v
 }
+
+// Snapshot returns everything that the local node knows about each member, and about each node that
+// died or left within about the last Config.GossipToTheDeadTime. The result is a consistent
+// snapshot, sorted by name. It is intended for diagnostics; [Memberlist.Members] is cheaper.
+func (m *Memberlist) Snapshot() []NodeStatus {
+	all := m.preallocStatuses()
+	m.engine.read(func(q coreQueries, _ instant) { all = q.appendStatuses(all, m.engine.wallEpoch()) })
+	for i := range all {
+		all[i].Node = *cloneNode(&all[i].Node)
+	}
+	slices.SortFunc(all, func(a, b NodeStatus) int { return strings.Compare(a.Node.Name, b.Node.Name) })
+	return all
+}
+
+// preallocStatuses returns an empty slice with capacity for all nodes, so that filling it does not
+// allocate while the node's lock is held.
+func (m *Memberlist) preallocStatuses() []NodeStatus {
+	const headroom = 64 // for nodes that join in the meantime
+	return make([]NodeStatus, 0, int(m.engine.view.clusterSize.Load())+headroom)
+}
+
+// Lost returns the dead nodes that the local node is still trying to reconnect to, sorted by name.
+// Reconnect attempts last for Config.ReconnectTimeout, unless [Memberlist.Forget] ends them sooner.
+//
+// In each result, Since is when the node died, LastAck is when it last responded to the local node,
+// Accusers names the node that declared it dead, and Deadline is when the reconnect attempts end.
+func (m *Memberlist) Lost() []NodeStatus {
+	var all []NodeStatus
+	m.engine.read(func(q coreQueries, now instant) { all = q.lost(now, m.engine.wallEpoch()) })
+	return all
+}

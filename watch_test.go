@@ -102,3 +102,72 @@ func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 		time.Sleep(time.Hour) // let the consumer finish its sleep
 	})
 }
+
+func TestSnapshotDescribesEveryNode(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		c.network.SetLatency(10*time.Millisecond, 0)
+		began := time.Now()
+		m := c.addNode("n1", func(cfg *Config) { cfg.GossipInterval, cfg.PushPullInterval, cfg.IndirectChecks = 0, 0, 0 })
+		other := c.addNode("other", func(cfg *Config) {
+			cfg.GossipInterval, cfg.PushPullInterval, cfg.ProbeInterval = 0, 0, 0
+			cfg.Delegate = &hookDelegate{meta: func() []byte { return []byte("meta") }}
+		})
+		joinNode(t, other, m)
+		joined := time.Now()
+		time.Sleep(10 * time.Second)
+		for _, name := range []string{"dead", "left", "silent", "suspect"} {
+			c.addFakePeer(name, nil).announceTo(m)
+		}
+		sender := c.addFakePeer("teller", nil)
+		sender.send(m, (&dead{Incarnation: 7, Node: borrow("dead"), From: borrow("x")}).appendTo(nil))
+		sender.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
+		sender.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("first")}).appendTo(nil))
+		time.Sleep(10 * time.Millisecond)
+		synctest.Wait()
+		accused := time.Now()
+		time.Sleep(time.Millisecond)
+		sender.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("other")}).appendTo(nil))
+		time.Sleep(10 * time.Millisecond)
+		synctest.Wait()
+
+		all := m.Snapshot()
+		var names []string
+		for _, s := range all {
+			names = append(names, s.Node.Name)
+		}
+		require.Equal(t, []string{"dead", "left", "n1", "other", "silent", "suspect"}, names, "sorted by name")
+
+		own := statusOf(m, "n1")
+		require.Equal(t, began, own.Since)
+		require.Equal(t, uint32(1), own.Incarnation)
+		require.Zero(t, own.LastAck)
+		require.Zero(t, own.RTT)
+
+		live := statusOf(m, "other")
+		require.Equal(t, StateAlive, live.Node.State)
+		require.WithinDuration(t, joined, live.Since, 50*time.Millisecond)
+		require.Equal(t, "meta", string(live.Node.Meta))
+		require.Equal(t, "127.0.0.1:2", live.Node.Address())
+		require.Equal(t, []uint8{1, 5, 2}, []uint8{live.Node.PMin, live.Node.PMax, live.Node.PCur})
+		require.Equal(t, 20*time.Millisecond, live.RTT)
+		require.Less(t, live.RTTVar, 10*time.Millisecond)
+		require.WithinDuration(t, time.Now(), live.LastAck, 2*time.Second)
+		require.Nil(t, live.Accusers)
+		require.Zero(t, live.Deadline)
+
+		require.Equal(t, StateDead, statusOf(m, "dead").Node.State)
+		require.Equal(t, uint32(7), statusOf(m, "dead").Incarnation)
+		require.Equal(t, StateLeft, statusOf(m, "left").Node.State)
+
+		s := statusOf(m, "suspect")
+		require.Equal(t, StateSuspect, s.Node.State)
+		require.Equal(t, accused, s.Since)
+		require.Equal(t, []string{"first", "other"}, s.Accusers)
+		require.Equal(t, 1, s.Confirmations())
+		require.Equal(t, 0, live.Confirmations())
+		// With four members, k = 2 confirmations are expected, and one has arrived. The node may
+		// allow its peers up to three more seconds to send the dead message.
+		require.WithinRange(t, s.Deadline, accused.Add(11380*time.Millisecond), accused.Add(14383*time.Millisecond))
+	})
+}

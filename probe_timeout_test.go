@@ -1,34 +1,13 @@
 package memberlist
 
-// This file tests the record of one member: its size, and the probe timeout that follows from its
-// round-trip times.
+// This file TODO.
 
 import (
 	"testing"
 	"time"
-	"unsafe"
 
 	"github.com/stretchr/testify/require"
 )
-
-// Every member that has been probed has ackStats, so they and the record must stay small.
-func TestMemoryMemberRecordIsSmall(t *testing.T) {
-	require.EqualValues(t, 16, unsafe.Sizeof(ackStats{}))
-	require.LessOrEqual(t, unsafe.Sizeof(member{}), uintptr(48))
-}
-
-// A member that acks its probes does not need any memory besides its record.
-func TestMemoryAckAllocatesNoDetectorState(t *testing.T) {
-	c := newTestCore(t)
-	c.addMembers("x")
-	c.startProbeOf("x")
-	c.advanceAndSend(time.Millisecond, nil)
-	c.receiveAck(c.prober.round.probe)
-	m := c.find("x")
-	require.Equal(t, time.Millisecond, srttOf(m))
-	require.True(t, m.isVerified())
-	require.Nil(t, m.detector)
-}
 
 func adaptiveProbeTimeout(cfg *Config) { cfg.AdaptiveProbeTimeout = true }
 
