@@ -1,7 +1,7 @@
 package memberlist
 
 // This file implements the steps that all state exchanges share: dialing or serving, sending the
-// local state, and receiving the remote state, which net_state_merge.go merges. The messages have
+// local state, and receiving the remote state, which anti_entropy_exchange.go merges. The messages have
 // the same form in a push/pull and a delta sync: a header, node records, and the application's user
 // state (W51, W94).
 //
@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 	"unsafe"
 )
@@ -501,4 +502,146 @@ func readNodeStates(s *streamCodec, n int, list []pushNodeState) ([]pushNodeStat
 // carriesUserState reports whether the peer has sent its user state, which may be empty.
 func (e *stateExchange) carriesUserState() bool {
 	return len(e.userState) > 0 || (e.kind == pushPullMsg && !e.omitUserState)
+}
+
+// This section admits and merges the remote state that a push/pull or delta sync has received.
+
+// admit decides which of the peer's records will be merged. It takes a new snapshot of the local
+// state, which may have changed since the previous one.
+func (es *exchangeStream) admit() error {
+	if err := es.prepareAdmission(); err != nil {
+		return err
+	}
+	return es.manager.admitRemoteState(es.codec.ctx, &es.exchange)
+}
+
+// prepareAdmission loads the local state that admitRemoteState needs, tells the core which records
+// will wait for the AliveDelegate, and charges the memory that admission will use.
+func (es *exchangeStream) prepareAdmission() error {
+	if es.exchange.join {
+		es.exchange.admission = es.manager.order.beginJoin()
+	}
+	es.loadLocalState()
+	if es.manager.config.effectiveAlive() != nil {
+		es.manager.engine.step(func(c *core, now instant) {
+			for i := range es.exchange.remote {
+				if s := &es.exchange.remote[i]; s.State == StateAlive {
+					a := s.alive()
+					c.handleUnadmitted(now, &a)
+				}
+			}
+		})
+	}
+	// The MergeDelegate receives a copy of the remote nodes.
+	if es.exchange.join && es.manager.config.effectiveMerge() != nil {
+		return es.codec.charge(es.codec.consumed + len(es.exchange.remote)*int(unsafe.Sizeof(Node{})))
+	}
+	return nil
+}
+
+// merge applies the peer's records and user state, which admit must have accepted. It returns the
+// sequence number of the last event.
+func (es *exchangeStream) merge() (eventSeq uint64) {
+	merged := es.manager.initialState.trackMerge(&es.exchange)
+	defer merged()
+	remote := es.receivedState()
+	switch {
+	case remote.initiator && remote.join:
+		remote.seed = comparableAddr(es.to)
+	case remote.initiator:
+		remote.partner = es.to.Name
+	case len(remote.entries) == 1: // a member would list more nodes
+		remote.requester = remoteAddrString(es.conn)
+	}
+	eventSeq = es.manager.engine.step(func(c *core, now instant) {
+		es.exchange.viewChanged = c.handleRemoteState(now, remote)
+	})
+	es.manager.order.endJoin(es.exchange.admission)
+	if len(es.exchange.userState) > 0 && es.manager.config.effectiveDelegate() != nil {
+		// The application learns of the nodes before it receives their state, unless the caller's
+		// context ends first.
+		_ = es.manager.engine.events.wait(es.codec.ctx, eventSeq)
+		es.manager.dispatcher.callMergeRemoteState(es.exchange.userState, es.exchange.join)
+	}
+	// An inbound exchange without records is only an inspection, such as Peek, and does not count.
+	if es.exchange.initiator || len(es.exchange.remote) > 0 {
+		es.manager.lastExchange.Store(&lastExchange{time.Now(), es.peerName()})
+	}
+	return eventSeq
+}
+
+// receivedState returns the peer's records, with the local node's role in the exchange.
+func (es *exchangeStream) receivedState() remoteState {
+	return remoteState{entries: es.exchange.remote, initiator: es.exchange.initiator, join: es.exchange.join}
+}
+
+// peerName returns the peer's name, or its address if the name is unknown. A responder identifies
+// the initiator as the first node listed at the connection's remote IP address, because nodes of
+// this library list themselves first (W54).
+func (es *exchangeStream) peerName() string {
+	from := remoteAddrPort(es.conn).Addr()
+	for i := range es.exchange.remote {
+		if n := &es.exchange.remote[i]; !es.exchange.initiator && addrPortOf(n.Addr, 0).Addr() == from {
+			return n.Name.clone()
+		}
+	}
+	return cmp.Or(es.to.Name, es.to.Addr, remoteAddrString(es.conn))
+}
+
+// This section fetches the application's user state for a stream, and accounts for its memory.
+
+// userStateSource calls the delegate's LocalState, and remembers the length of the result.
+type userStateSource struct {
+	config     *Config
+	dispatcher *dispatcher
+
+	lastLen      atomic.Int64 // length of the most recent result of LocalState
+	lastMeasured atomic.Pointer[userStateSize]
+}
+
+// userStateSize is the length that the user state had at some time.
+type userStateSize struct {
+	opening string // the first message of a reconciliation at that time, which identifies the state
+	length  int
+}
+
+// load calls LocalState, and passes the length of the result to charge. The length of the previous
+// result is charged in advance, as an estimate. A state that is too large to send is returned along
+// with the error.
+func (s *userStateSource) load(join bool, charge func(size int) error) ([]byte, error) {
+	if s.config.effectiveDelegate() == nil {
+		return nil, nil
+	}
+	expected := int(s.lastLen.Load())
+	if err := charge(expected); err != nil {
+		return nil, err
+	}
+	userState, err := s.dispatcher.callLocalState(join)
+	if err != nil {
+		return nil, err
+	}
+	s.lastLen.Store(int64(min(len(userState), maxUserState)))
+	if len(userState) > maxUserState {
+		return userState, newKindError(ErrTooLarge,
+			"user state of %d bytes is over the limit of %d", len(userState), maxUserState)
+	}
+	return userState, charge(max(0, len(userState)-expected))
+}
+
+// measure returns the length of the user state, for an exchange that omits the state itself (W121).
+// Peek and the gauge of the local state's size report it, so a state that could not be sent does
+// not make the exchange fail. A node that reconciles encodes its state again only if it has
+// changed.
+func (s *userStateSource) measure(join bool, charge func(size int) error) int {
+	opening, _ := s.dispatcher.callReconcile(nil) // empty unless the node reconciles
+	last := cmp.Or(s.lastMeasured.Load(), new(userStateSize))
+	if len(opening) > 0 && last.opening == string(opening) {
+		return last.length
+	}
+	userState, err := s.load(join, charge)
+	if err != nil && userState == nil {
+		return last.length
+	}
+	s.lastMeasured.Store(&userStateSize{opening: string(opening), length: len(userState)})
+	return len(userState)
 }

@@ -9,55 +9,6 @@ import (
 	"time"
 )
 
-// pingCall is the state of one call to Memberlist.Ping. It is pooled for reuse after a successful
-// call.
-type pingCall struct {
-	pingWaiter // its done channel also signals a failed write
-	to         destination
-	msg        []byte        // the encoded ping
-	timeout    time.Duration // ack timeout, measured from the end of the write
-	timer      *time.Timer
-	send       func()        // writes the ping, sets sentAt and err, then signals written
-	written    chan struct{} // buffered
-	sentAt     time.Time
-	err        error
-}
-
-// getPingCall returns a pingCall from the pool, or a new one.
-func (o *outbound) getPingCall() *pingCall {
-	if call, ok := o.pingCalls.Get().(*pingCall); ok {
-		return call
-	}
-	call := &pingCall{timer: time.NewTimer(time.Hour), written: make(chan struct{}, 1)}
-	call.done = make(chan struct{}, 2) // capacity for both an ack and a failed write
-	call.send = func() {
-		call.sentAt, call.err = o.sendBlocking(call.to, call.msg)
-		if call.err != nil {
-			call.done <- struct{}{}
-		}
-		call.timer.Reset(call.timeout)
-		call.written <- struct{}{}
-	}
-	return call
-}
-
-// startPing writes the ping of a Memberlist.Ping call on another goroutine, for a transport that
-// may block. The first such goroutine stays alive to serve later pings, because starting a
-// goroutine and growing its stack costs as much as the rest of a Ping.
-func (o *outbound) startPing(call *pingCall) {
-	select {
-	case o.pingWriter <- call:
-	default:
-		o.tasks.start(func() {
-			call.send()
-			hadWriter := o.hasPingWriter.Swap(true)
-			if !hadWriter {
-				consumeChannel(o.lifecycle.ctx, o.pingWriter, func(next *pingCall) { next.send() })
-			}
-		})
-	}
-}
-
 // maxFallbackPings limits the number of concurrent TCP fallback pings. Any further targets are
 // pinged only by packet. The limit is needed because one message can concern thousands of nodes,
 // and each connection uses a file descriptor.
