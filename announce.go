@@ -1,6 +1,7 @@
 package memberlist
 
-// This file announces the local node to the cluster when it starts and when its metadata changes.
+// This file announces the local node to the cluster when it starts and when its metadata changes,
+// as in UpdateNode.
 
 import (
 	"context"

@@ -1,12 +1,12 @@
 package memberlist
 
 // This file implements the steps that all state exchanges share: dialing or serving, sending the
-// local state, and receiving the remote state, which anti_entropy_exchange.go merges. The messages have
-// the same form in a push/pull and a delta sync: a header, node records, and the application's user
-// state (W51, W94).
+// local state, and receiving and merging the remote state. The messages have the same form in a
+// push/pull and a delta sync: a header, node records, and the application's user state (W51, W94).
 //
 // A state exchange is a stream on which two nodes send each other their member lists, for joins and
-// anti-entropy. It is either a push/pull (anti_entropy_pushpull.go) or a delta sync (anti_entropy_deltasync.go).
+// anti-entropy. It is either a push/pull (anti_entropy_pushpull.go) or a delta sync
+// (anti_entropy_deltasync.go).
 
 import (
 	"cmp"
@@ -504,7 +504,7 @@ func (e *stateExchange) carriesUserState() bool {
 	return len(e.userState) > 0 || (e.kind == pushPullMsg && !e.omitUserState)
 }
 
-// This section admits and merges the remote state that a push/pull or delta sync has received.
+// Admitting and merging the remote state.
 
 // admit decides which of the peer's records will be merged. It takes a new snapshot of the local
 // state, which may have changed since the previous one.
@@ -588,7 +588,7 @@ func (es *exchangeStream) peerName() string {
 	return cmp.Or(es.to.Name, es.to.Addr, remoteAddrString(es.conn))
 }
 
-// This section fetches the application's user state for a stream, and accounts for its memory.
+// Fetching the application's user state, and accounting for its memory.
 
 // userStateSource calls the delegate's LocalState, and remembers the length of the result.
 type userStateSource struct {

@@ -1,8 +1,8 @@
 package memberlist
 
 // This file implements the push/pull, the state exchange in which each side sends its complete
-// state. An initiator that only inspects the responder's state, as Peek does, sends no records, and
-// a leaving node sends only its own record.
+// state, and Memberlist.Sync, which runs one on demand. An initiator that only inspects the
+// responder's state, as Peek does, sends no records, and a leaving node sends only its own record.
 
 import (
 	"cmp"

@@ -1,7 +1,6 @@
 package memberlist
 
-// This file tests how the local node monitors its own health: the health score, and the detection
-// of stalls and their effect on probes and suspicions.
+// This file tests the health score behind Lifeguard's local health multiplier.
 
 import (
 	"math"

@@ -2,7 +2,8 @@ package memberlist
 
 // This file implements SWIM's dissemination: it queues membership updates, schedules the gossip
 // rounds and chooses their targets. The queue and its retransmit limit are in queue.go, and
-// broadcast_gossip_packets.go builds the packets.
+// broadcast_gossip_packets.go builds the packets. Broadcaster, with which an application spreads
+// its own data, is in broadcaster.go.
 //
 // SWIM spreads updates only by piggybacking them on pings and acks (see outbound.send). Like
 // hashicorp/memberlist, this library also sends them in dedicated gossip rounds, to a few members

@@ -291,7 +291,7 @@ func (u *userBroadcastSource) fetch(space int) [][]byte {
 	return msgs
 }
 
-// This section lets the NodeSelectionDelegate choose the targets of a gossip round.
+// Choosing the targets with the NodeSelectionDelegate.
 
 // selectGossipTargets returns up to k gossip targets from among those that the
 // NodeSelectionDelegate selects, and saves the selection in lastSelection. It runs on the gossip

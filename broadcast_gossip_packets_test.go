@@ -1433,7 +1433,7 @@ func TestGossipSelectsBroadcastsPerTarget(t *testing.T) {
 	})
 }
 
-// This section tests how the NodeSelectionDelegate restricts gossip targets and push/pull partners.
+// How the NodeSelectionDelegate restricts gossip targets and push/pull partners.
 
 // A NodeSelectionDelegate chooses both gossip targets and push/pull partners, so the core only
 // signals that a round is due.

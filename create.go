@@ -1,6 +1,6 @@
 package memberlist
 
-// This file implements Create, which opens the transport, connects the node's components, and
+// This file does the work of Create: it opens the transport, connects the node's components, and
 // starts them.
 
 import (

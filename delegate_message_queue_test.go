@@ -239,8 +239,8 @@ func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 	})
 }
 
-// This section tests that user messages follow the events of the membership data that arrived before
-// them, on every combination of paths.
+// User messages follow the events of the membership data that arrived before them, on every
+// combination of paths.
 
 // userMessagePaths are the two ways to send a user message.
 var userMessagePaths = map[string]func(*Memberlist, *Node, []byte) error{

@@ -1,7 +1,6 @@
 package memberlist
 
-// This file holds the exported types that the library does not use. They remain so that existing
-// code compiles.
+// This file holds the exported types and methods that remain only so that existing code compiles.
 
 import (
 	"net"

@@ -1,6 +1,7 @@
 package memberlist
 
-// This file TODO.
+// This file detects that the local node is isolated, from the history of the responses that it has
+// received. The same history supplies the evidence for the self-check (see prober.resultOf).
 
 import (
 	"slices"

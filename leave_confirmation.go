@@ -1,7 +1,7 @@
 package memberlist
 
-// This file implements leaving the cluster, and forgetting a dead node by announcing a leave on its
-// behalf.
+// This file is the core's side of leaving the cluster, and of forgetting a dead node by announcing
+// a leave on its behalf.
 //
 // A leave message is a dead message that a node sends about itself, and it is gossiped like any
 // other update. As an extension, this library also confirms the leave, because the process may exit

@@ -8,13 +8,12 @@ package memberlist
 // handover.wait is its event loop. Other goroutines call the application or do I/O, and only send
 // events to that loop.
 //
-//   - leave.go has the deadlines.
 //   - leave_handover_collect.go takes the broadcasts from the Delegate.
 //   - leave_handover_round.go chooses the recipients, and decides the result.
-//   - leave_handover_round.go keeps the recipients of the broadcasts to the number of copies.
 //   - leave_handover_send.go and leave_handover_send_packets.go send the data to one recipient.
-//   - leave_handover_receive.go, leave_handover_receive.go and leave_handover_receive.go are the recipient's
-//     side.
+//   - leave_handover_receive.go is the recipient's side.
+//   - leave_handover_unacked.go gossips the broadcasts that no member has acked.
+//   - leave_handover_wire.go encodes the messages.
 
 import (
 	"cmp"

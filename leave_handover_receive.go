@@ -287,7 +287,9 @@ func (r *handoverReceiver) deliver(msgs *handedMessages) {
 	close(msgs.delivered)
 }
 
-// This section tracks the broadcasts that a node has taken over but has not delivered yet. Their
+// The backlog.
+//
+// The backlog holds the broadcasts that a node has taken over but has not delivered yet. Their
 // sender may have exited, so the node must pass them on or deliver them if it leaves too.
 //
 // A node acks such broadcasts because its sender's Close would otherwise time out whenever
@@ -402,8 +404,10 @@ func (b *handoverBacklog) drain(ctx context.Context) error {
 	return newKindError(ErrTimeout, "%w", errBacklogUndelivered)
 }
 
-// This section recognizes the retransmitted packets of a handover, so that their broadcasts are not
-// delivered again. A packet is retransmitted whenever its ack is late, as with a slow NotifyMsg.
+// Retransmitted packets.
+//
+// The broadcasts of a retransmitted packet must not be delivered again. A packet is retransmitted
+// whenever its ack is late, as with a slow NotifyMsg.
 
 // numRecentPackets is how many packets are remembered at least. A packet whose ack was lost may be
 // retransmitted only after all others, so this covers maxCollectedBytes in packets of ordinary size.

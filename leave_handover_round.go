@@ -17,8 +17,8 @@ const massLeaveInterval = 5 * time.Second
 
 // handoverRound delivers the same data to handoverData.numCopies members. One ack suffices for
 // success. The other copies serve applications that do not rebroadcast, and protect against the
-// failure of that one member. A round contacts at least numLeaveConfirmations members; see
-// leave_handover_round.go.
+// failure of that one member. A round contacts at least numLeaveConfirmations members, of which
+// some may be standbys.
 type handoverRound struct {
 	data       handoverData
 	recipients map[Address]*recipient
@@ -486,8 +486,10 @@ func (h *handover) dataForRecipient(r *handoverRound) handoverData {
 	return data
 }
 
-// This section limits the copies of broadcasts that gossip would send only once or twice, because such
-// an application may not expect duplicates; see leave_handover_round.go.
+// Standbys.
+//
+// A round limits the copies of broadcasts that gossip would send only once or twice, because such
+// an application may not expect duplicates.
 //
 // A round still contacts several members concurrently, since it would otherwise find the members
 // that are leaving or lost one at a time, and miss its deadlines when a cluster stops. The surplus

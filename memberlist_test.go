@@ -1,6 +1,6 @@
 package memberlist
 
-// This file tests the basic methods of a running node: Members, Snapshot, Shutdown and UpdateNode.
+// This file tests the basic methods of a running node: Members, Shutdown, UpdateNode and the sends.
 
 import (
 	"bytes"
@@ -443,7 +443,7 @@ func TestUpdateNodeCoalescesTimedOutCalls(t *testing.T) {
 	})
 }
 
-// This section tests SendBestEffort and SendReliable.
+// SendBestEffort and SendReliable.
 
 // A user message that is sent directly travels alone, even if broadcasts are queued. It carries a
 // checksum only if the given node is known to support checksums (W25).

@@ -1,7 +1,7 @@
 package memberlist
 
-// This file tests two properties of a node's memory: it shrinks again after a flood, and memory
-// that is handed to the application is never reused.
+// This file tests a node's memory: a record is small, memory shrinks again after a flood, and
+// memory that is handed to the application is never reused.
 
 import (
 	"bytes"

@@ -1,6 +1,7 @@
 package memberlist
 
-// This file queues packets per peer for a transport that may block.
+// This file queues packets per peer for a transport that may block, and flushes the queues before
+// the node stops.
 
 import (
 	"cmp"
@@ -187,8 +188,10 @@ func (o *outbound) numQueuedPackets() int {
 	return n
 }
 
-// This section waits for outgoing packets that a custom transport has not written yet, because Shutdown
-// discards them. The waits are bounded, since some packets may be addressed to lost hosts.
+// Flushing.
+//
+// Shutdown discards the packets that a custom transport has not written yet, so Leave and Shutdown
+// wait for them. The waits are bounded, since some packets may be addressed to lost hosts.
 
 const (
 	// leaveFlushTimeout is how long Leave waits for a transport that does not make progress, unless

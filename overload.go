@@ -1,6 +1,8 @@
 package memberlist
 
-// This file TODO.
+// This file detects overload, from how often acks are late, so that the limiter (rate_limit.go) and
+// gossip can back off. It also tells a long network path from overload, so that probes wait longer
+// instead.
 
 import (
 	"slices"

@@ -174,7 +174,7 @@ func TestPeekReadsJournal(t *testing.T) {
 	require.WithinDuration(t, time.Now(), found.Notes[at].Time, time.Minute)
 }
 
-// This section tests requests to TLS peers that do not negotiate an application protocol.
+// Requests to TLS peers that do not negotiate an application protocol.
 
 // forLabelsAndKeys runs test with and without a label, and with and without a key.
 func forLabelsAndKeys(t *testing.T, test func(t *testing.T, o PeekOptions)) {

@@ -1,6 +1,6 @@
 package memberlist
 
-// This file implements the methods that ping one node.
+// This file implements Memberlist.Ping, with which an application pings one node.
 
 import (
 	"context"

@@ -1,7 +1,7 @@
 package memberlist
 
-// This file implements the pings for which a goroutine of the shell waits: in packets, as for
-// Memberlist.Ping, and on streams, as for the TCP fallback ping.
+// This file sends pings on streams, above all the TCP fallback ping. prober.sendFallbackPing
+// decides when a probe needs one.
 
 import (
 	"context"

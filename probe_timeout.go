@@ -1,6 +1,7 @@
 package memberlist
 
-// This file TODO.
+// This file computes how long a member has to ack a direct ping. With Config.AdaptiveProbeTimeout,
+// that depends on the member's round-trip times.
 
 import "time"
 

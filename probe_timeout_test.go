@@ -1,6 +1,6 @@
 package memberlist
 
-// This file TODO.
+// This file tests the probe timeout that follows from a member's round-trip times.
 
 import (
 	"testing"

@@ -1,6 +1,7 @@
 package memberlist
 
-// This file TODO.
+// This file detects stalls, during which the local process was not running. Late timers are the
+// evidence. Peers must not be blamed for the acks that a stalled node has not read.
 
 import "time"
 

@@ -1,7 +1,7 @@
 package memberlist
 
-// This file tests incarnation numbers and refutation, up to the recovery of a running cluster from
-// forged messages and restarts.
+// This file tests incarnation numbers, up to the recovery of a running cluster from forged messages
+// and restarts.
 
 import (
 	"fmt"

@@ -512,7 +512,7 @@ func (m *member) toNodeRecord(now instant) nodeRecord {
 	return r
 }
 
-// This section picks members as targets: at random, or from the nodes that a NodeSelectionDelegate has
+// Picking members as targets: at random, or from the nodes that a NodeSelectionDelegate has
 // selected.
 
 // pickVerifiedFirst picks up to k distinct random members that pass filter. It prefers verified

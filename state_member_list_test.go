@@ -1,6 +1,6 @@
 package memberlist
 
-// This file tests the member table.
+// This file tests the member table, and how members are picked from it.
 
 import (
 	"fmt"

@@ -1,6 +1,13 @@
 package memberlist
 
-// This file TODO.
+// This file implements the final probe, this library's defense against false positives at the end
+// of a suspicion.
+//
+// Each node probes the suspect itself, once before the earliest possible deadline and a last time
+// before the actual one. An ack ends the suspicion on that node, even if the refutation is lost.
+// Only a suspect that is still unresponsive is declared dead.
+//
+// The final probe may postpone a death, but only until the suspicion expires (see reserveAttempt).
 
 // handleTimeout advances a suspicion when its timer expires. It probes the suspect at the times
 // that nextProbeAt returns, and declares it dead if the final probe finds it unresponsive. An

@@ -1,6 +1,6 @@
 package memberlist
 
-// This file TODO.
+// This file tests the final probe of a suspect, and the expiry of a suspicion.
 
 import (
 	"fmt"
@@ -12,8 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 )
-
-// The final probe.
 
 // finalProbeTimes returns the times at which the suspect x was pinged directly, given the packets
 // that advanceAndSend has returned.

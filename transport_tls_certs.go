@@ -1,7 +1,7 @@
 package memberlist
 
 // This file applies the certificates of TLSTransport: it derives client and server configurations
-// from the application's tls.Config, verifies peers, and tracks expiry.
+// from the application's tls.Config, verifies peers, and tracks expiry and rejections.
 //
 // A peer's certificate must be valid for ServerName if that is set. Otherwise VerifyPeer checks the
 // name. If neither is set, the certificate must be valid for the node's name or, while only an
@@ -379,9 +379,11 @@ func renewalDeadline(cert *x509.Certificate) time.Time {
 // serverName returns the name that the certificates of all nodes share, or "" if there is none.
 func (t *TLSTransport) serverName() string { return t.current.Load().source.ServerName }
 
-// This section records the connections of a TLSTransport that failed because one side rejected the
-// other's certificate. To the failure detector such a peer looks like a network fault, so the
-// status page and the journal need this record to name the cause.
+// Rejected certificates.
+//
+// The transport records the connections that failed because one side rejected the other's
+// certificate. To the failure detector such a peer looks like a network fault, so the status page
+// and the journal need this record to name the cause.
 
 // These errors classify failed connections. Their texts are not shown.
 var (

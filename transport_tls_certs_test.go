@@ -615,7 +615,7 @@ func TestTLSWarnsOnceAboutUnverifiedPeers(t *testing.T) {
 	}
 }
 
-// This section tests how rejected certificates are recorded, and how the status page reports them.
+// How rejected certificates are recorded, and how the status page reports them.
 
 // revokingCluster is a cluster of the nodes a, b and x, in which x's certificate can be revoked.
 type revokingCluster struct {

@@ -340,7 +340,7 @@ func checkSelfSignature(cert *x509.Certificate) error {
 	return fmt.Errorf("the certificate is damaged: %w", err)
 }
 
-// This section lets a node report that its TLSFiles no longer load.
+// Reporting files that no longer load.
 //
 // The function that TLSFiles returns must keep returning the previous configuration without an
 // error, and applications wrap that function and clone its results. The fault therefore travels

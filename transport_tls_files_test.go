@@ -483,7 +483,7 @@ func TestTLSFilesDoNotDeferCertificateInUse(t *testing.T) {
 	})
 }
 
-// This section tests how a node reports TLS files that no longer load.
+// How a node reports TLS files that no longer load.
 
 // startNodeWithTLSFiles starts a node whose GetTLS is the result of wrap for the files in dir.
 func (n *tlsNet) startNodeWithTLSFiles(dir string, lines *logBuffer, wrap func(getTLS) getTLS) *Memberlist {

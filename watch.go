@@ -1,6 +1,7 @@
 package memberlist
 
-// This file implements Changes and Views, the iterators that follow the membership.
+// This file implements the ways to observe the membership beyond Members: the iterators Changes and
+// Views, and the snapshots Snapshot and Lost.
 
 import (
 	"context"

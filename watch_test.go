@@ -1,6 +1,6 @@
 package memberlist
 
-// This file tests the Changes iterator.
+// This file tests the Changes iterator and Snapshot.
 
 import (
 	"context"

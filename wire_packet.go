@@ -346,8 +346,8 @@ func appendTarget(compound []byte, name string) []byte {
 	return binary.BigEndian.AppendUint64(compound, hashName(name))
 }
 
-// This section computes how much fits in a packet: the bytes that are available for messages and
-// broadcasts, and the number of parts.
+// How much fits in a packet: the bytes that are available for messages and broadcasts, and the
+// number of parts.
 
 // packetSize returns the target size in bytes up to which packets are filled.
 func (f *framer) packetSize() int {
