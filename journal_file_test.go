@@ -104,8 +104,9 @@ func TestJournalFileKeepsIsolationAtClose(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
 		c := newTestCluster(t)
 		m := c.addNode("a", func(cfg *Config) { cfg.PeersFile = path })
-		joinNode(t, c.addNode("b"), m)
-		joinNode(t, c.addNode("c"), m)
+		for _, name := range nodeNames("peer", 5) {
+			joinNode(t, c.addNode(name), m)
+		}
 		time.Sleep(10 * time.Second)
 		c.network.Partition([]string{"a"})
 		time.Sleep(5 * time.Second)
