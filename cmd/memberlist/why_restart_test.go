@@ -102,7 +102,7 @@ func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 // An operator restarts a member that was declared dead, although its network is at fault.
 func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 	t.Parallel()
-	for _, trial := range savedTrials[:2] {
+	for _, trial := range savedTrials[:4] {
 		for name, how := range map[string]struct {
 			stop       func(*faultyCluster, int)
 			after      time.Duration // since the fault began
