@@ -641,6 +641,7 @@ func TestDoctorSuggestsWhyCommand(t *testing.T) {
 		await(t, func() bool { return len(a.Lost()) == 1 })
 		out, _, status := n.runCLI("doctor", at)
 		require.Equal(t, exitProblem, status)
+		require.Contains(t, out, "Found 1 member and 1 dead node, and examined 2 nodes")
 		require.Contains(t, out, "\nTo find out why members died, run: memberlist why "+at+"\n")
 	})
 }
