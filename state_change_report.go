@@ -167,6 +167,8 @@ func (c Change) Text() string {
 		return "cannot load its key file: " + displayText(c.By)
 	case ReasonTLSFilesUnusable:
 		return "cannot load its TLS files: " + displayText(c.By)
+	case ReasonDropped:
+		return "was dropped; its last address was " + displayText(c.By)
 	case ReasonReplaced:
 		return "replaced an earlier process at " + displayText(c.By)
 	}

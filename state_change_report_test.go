@@ -83,7 +83,7 @@ func TestEventsHaveReasonMatchingCause(t *testing.T) {
 		require.Equal(t, reason, c.fx.events[0].Reason)
 	}
 	require.Equal(t, "left", ReasonLeft.String())
-	require.Equal(t, "unknown reason 22", (ReasonTLSFilesUnusable + 1).String())
+	require.Equal(t, "unknown reason 23", (ReasonDropped + 1).String())
 }
 
 // The log line about a change has its own deadline, so it does not wait until another task is due.

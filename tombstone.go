@@ -289,3 +289,13 @@ func (c *core) appendExtraRecords(now instant, list []nodeRecord, remote remoteS
 	}
 	return c.appendMissedTombstones(now, list, remote.entries)
 }
+
+// recordDropped adds to the journal the addresses of the dead members that reap is about to remove,
+// so that an operator can find out whether they are still running.
+func (c *core) recordDropped(now instant) {
+	for _, ts := range c.tombstones.order {
+		if ts.state() == StateDead && !ts.secondHand && c.tombstones.isExpired(now, ts) {
+			c.journal.observe(newObservation(now, ReasonDropped, ts.node.Name, ts.node.Address()))
+		}
+	}
+}
