@@ -150,3 +150,118 @@ func TestDigestOfMemberDoesNotAllocate(t *testing.T) {
 	m := member{node: testNode("a node with a longer name", StateAlive), incarnation: 7}
 	require.Zero(t, testing.AllocsPerRun(20, func() { _ = m.digest() }))
 }
+
+// If acks differ from the local digest for as long as gossip takes to spread, the node starts one
+// delta sync, with the sender of the last ack.
+func TestDeltaSyncStartsOnceOnPersistentMismatch(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
+	c.receiveDigest("a", 7)
+	require.Empty(t, c.takeDeltaSyncs(), "gossip may still repair the difference")
+	c.now = c.now.add(500 * time.Millisecond)
+	c.receiveDigest("b", 7)
+	require.Empty(t, c.takeDeltaSyncs())
+	c.now = c.now.add(500 * time.Millisecond)
+	c.receiveDigest("b", 8)
+	require.Equal(t, []string{"b"}, c.takeDeltaSyncs())
+	c.now = c.now.add(time.Second)
+	c.receiveDigest("a", 7)
+	c.now = c.now.add(time.Second)
+	c.receiveDigest("a", 7)
+	require.Empty(t, c.takeDeltaSyncs(), "only one delta sync runs at a time")
+
+	c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{changed: true})
+	c.now = c.now.add(time.Second)
+	require.Equal(t, []string{"b"}, c.persistMismatch(9), "the next delta sync may follow soon")
+}
+
+// Each case either explains the mismatch or is a reason not to act on it.
+func TestDeltaSyncSkipsExplainedMismatch(t *testing.T) {
+	for name, between := range map[string]func(c *testCore){
+		"matching ack":       func(c *testCore) { c.receiveDigest("a", c.antiEntropy.viewDigest()) },
+		"local view changed": func(c *testCore) { c.receiveAlive("a", 2); c.discardOutput() },
+		"updates queued":     func(c *testCore) { c.gossip.broadcast("x", []byte{1}, nil) },
+		"local node left":    func(c *testCore) { c.leaver.leave(c.now, time.Second); c.discardOutput() },
+		"suspect partner": func(c *testCore) {
+			m := c.find("b")
+			c.table.setNode(m, m.node.withState(StateSuspect), m.incarnation, c.now)
+		},
+		"no periodic push/pull": func(c *testCore) { c.cfg.PushPullInterval = 0 },
+		"no probes":             func(c *testCore) { c.cfg.ProbeInterval = 0 },
+	} {
+		c := newCoreWithMembers(t, "a", "b")
+		c.receiveDigest("a", 7)
+		between(c)
+		c.now = c.now.add(time.Second)
+		c.receiveDigest("b", 7)
+		require.Empty(t, c.takeDeltaSyncs(), name)
+	}
+}
+
+// A difference that a delta sync fails to repair is left to the periodic push/pull. It does not
+// prevent delta syncs for other differences.
+func TestDeltaSyncTriesPermanentDifferenceOnce(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
+	count := 0
+	for end := c.now.add(time.Hour); c.now < end; {
+		if len(c.persistMismatch(7)) > 0 {
+			c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{})
+			count++
+		}
+	}
+	require.Equal(t, 1, count)
+
+	// An update that reaches both nodes changes their digests, but not the difference between them.
+	diff := c.antiEntropy.viewDigest() ^ 7
+	c.addMembers("c")
+	require.Empty(t, c.persistMismatch(c.antiEntropy.viewDigest()^diff))
+
+	requireLen(t, c.persistMismatch(8), 1, "a new difference triggers a delta sync immediately")
+}
+
+// Several permanent differences, which arise if only some nodes reject a member, cost at most twice
+// as much as one.
+func TestDeltaSyncSharesBackoffAcrossDifferences(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
+	count := 0
+	for i, end := uint64(0), c.now.add(time.Hour); c.now < end; i++ {
+		if len(c.persistMismatch(7+i%3)) > 0 {
+			c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{})
+			count++
+		}
+	}
+	require.Less(t, count, 250, "two per 30 s, plus a few at the start")
+}
+
+// Forged digests cost one delta sync each time the backoff expires, and the backoff doubles.
+func TestDeltaSyncBacksOffOnForgedDigests(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
+	count := 0
+	for i := range 1800 {
+		if len(c.persistMismatch(uint64(1000+i))) > 0 {
+			c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{})
+			count++
+		}
+	}
+	require.Less(t, count, 80, "about one per 30 s")
+	c.now = c.now.add(3 * time.Minute)
+	requireLen(t, c.persistMismatch(7), 1)
+	c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{})
+	c.now = c.now.add(time.Second)
+	requireLen(t, c.persistMismatch(8), 1, "the backoff has been reset")
+}
+
+// Neither views that turn out to be equal nor a failed delta sync count as a permanent difference.
+// A failure does start the backoff.
+func TestDeltaSyncHandlesEqualAndFailedResults(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
+	for range 5 {
+		requireLen(t, c.persistMismatch(7), 1)
+		c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{equal: true})
+	}
+	requireLen(t, c.persistMismatch(7), 1)
+	c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{failed: true})
+	c.receiveDigest("a", 7)
+	c.now = c.now.add(c.cfg.disseminationTime())
+	c.receiveDigest("b", 7)
+	require.Empty(t, c.takeDeltaSyncs(), "the next delta sync waits for the backoff")
+}
