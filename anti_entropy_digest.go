@@ -1,6 +1,7 @@
 package memberlist
 
-// This file computes the digests of a view, as a whole and in buckets.
+// This file computes the digests of a view, as a whole and in buckets, and starts a delta sync when
+// a peer's digest keeps differing from the local one.
 //
 // View digests are this library's extension to anti-entropy: two nodes compare their views by
 // exchanging 64-bit digests. A view is the list of members with their data, and its digest is the
@@ -171,6 +172,8 @@ func (ae *antiEntropy) viewDigest() uint64 {
 	}
 	return max(ae.table.digest, 1)
 }
+
+// Comparing a peer's digest with the local one.
 
 // digestMatch is the result of comparing the digest in a peer's ack with the local digest.
 type digestMatch uint8

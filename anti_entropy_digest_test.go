@@ -1,6 +1,7 @@
 package memberlist
 
-// This file tests the digests of a view, as a whole and in buckets.
+// This file tests the digests of a view, as a whole and in buckets, and when a mismatch triggers a
+// delta sync.
 
 import (
 	"fmt"
