@@ -334,6 +334,7 @@ var methodCalls = map[string]func(s *callbackFixture){
 	"GetHealthScore":  func(s *callbackFixture) { s.node.GetHealthScore() },
 	"Snapshot":        func(s *callbackFixture) { s.node.Snapshot() },
 	"Lost":            func(s *callbackFixture) { s.node.Lost() },
+	"HandedOver":      func(s *callbackFixture) { s.node.HandedOver() },
 	"Forget":          func(s *callbackFixture) { _ = s.node.Forget(context.Background(), "nobody") },
 	"Views": func(s *callbackFixture) {
 		for range s.node.Views(context.Background(), time.Second) {
