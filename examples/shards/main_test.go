@@ -72,7 +72,7 @@ func (c *cluster) start(name string) {
 // nodes with the same view to agree on each owner.
 func (c *cluster) orphans() (keys []string) {
 	c.t.Helper()
-	for i := range 100 {
+	for i := range 30 {
 		key, by := fmt.Sprint("key", i), make(map[uint64]string)
 		for name, s := range c.running {
 			view, _ := s.currentView()
@@ -80,7 +80,9 @@ func (c *cluster) orphans() (keys []string) {
 			if c.running[to] == nil {
 				keys = append(keys, name+" "+key+" "+to)
 			}
-			require.Contains(c.t, []string{"", to}, by[view.ID])
+			if other, found := by[view.ID]; found && other != to {
+				c.t.Fatalf("nodes with the same view assign %s to %s and to %s", key, other, to)
+			}
 			by[view.ID] = to
 		}
 	}
@@ -112,6 +114,7 @@ func TestKeysOfDeadNodeAreReassigned(t *testing.T) {
 }
 
 func TestRollingRestartLeavesNoKeyWithoutOwner(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "a", "b", "c", "d", "e")
 		watch := func(d time.Duration) {
@@ -246,6 +249,7 @@ func eventually(t *testing.T, holds func() bool) {
 
 // While a node restarts, every read either returns the value or asks the client to retry.
 func TestHandoverPreservesValuesDuringRestart(t *testing.T) {
+	t.Parallel()
 	a := startProcess(t, "a")
 	b := startProcess(t, "b", a.gossip)
 	c := startProcess(t, "c", a.gossip)

@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -69,6 +70,7 @@ func TestNodesShareTheMap(t *testing.T) {
 }
 
 func testSharing(t *testing.T, key string) {
+	t.Parallel()
 	one, two, webOne, webTwo := freeAddr(), freeAddr(), freeAddr(), freeAddr()
 	start(t, key, "-name", "a", "-gossip", one, "-http", webOne)
 	start(t, key, "-name", "b", "-gossip", two, "-http", webTwo, "-join", one)
@@ -101,14 +103,17 @@ func testSharing(t *testing.T, key string) {
 	require.ErrorIs(t, err, memberlist.ErrLabelMismatch, "a client without the label must be rejected")
 }
 
-var lastPort = 20000 + rand.IntN(4000)
+var (
+	firstPort = 20000 + rand.IntN(4000)
+	numPorts  atomic.Int32 // how many ports freeAddr has tried
+)
 
 // freeAddr returns an unused loopback address. Its port is below the ephemeral range, so that
 // another test's connection cannot take it before the program binds it.
 func freeAddr() string {
 	for {
-		lastPort++
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(lastPort))
+		port := firstPort + int(numPorts.Add(1))
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 		if l, err := net.Listen("tcp", addr); err == nil {
 			_ = l.Close()
 			return addr
