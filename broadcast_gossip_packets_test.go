@@ -73,10 +73,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 			share: func(n int) float64 { return 1 - math.Pow(1-1/float64(n-1), 12) },
 		},
 	} {
-		for _, n := range []int{3, 8, 30} {
-			if n == 30 && app.share(n) == 1 {
-				n = 13 // large enough, and faster
-			}
+		for _, n := range []int{3, 8, numRuns(13, 30)} {
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)
@@ -181,7 +178,7 @@ func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 		c := newTestCluster(t)
 		newApp := func() *gossipApp { return &gossipApp{queue: newTestQueue(n, 6), rebroadcasts: true} }
 		_, apps := growGossipApps(c, n, newApp, noPushPull)
-		for i := range 10 {
+		for i := range numRuns(4, 10) {
 			g := newApp()
 			g.receivedAt = make(map[string]time.Time)
 			joinNode(t, c.addNode(fmt.Sprint("new", i), noPushPull, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
@@ -699,7 +696,7 @@ func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 		_, apps := growGossipApps(c, 8, func() *gossipApp {
 			return &gossipApp{queue: newTestQueue(8, 4), rebroadcasts: true}
 		}, noPushPull)
-		for round := range 10 {
+		for round := range numRuns(3, 10) {
 			for i := range 300 {
 				apps[round%8].broadcast(fmt.Sprintf("%0200d", 1000*round+i))
 			}

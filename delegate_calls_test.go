@@ -275,7 +275,11 @@ func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 // join at the same time. This delays the events by one second in total, and does not delay anything
 // else.
 func TestEventsMayEachCallBlockingMethod(t *testing.T) {
-	for _, method := range []string{"UpdateNode", "Join", "Sync", "Forget"} {
+	// The cost of the state exchanges grows with the square of the number of nodes.
+	numExchanges := numRuns(200, 1000)
+	for method, numNodes := range map[string]int{
+		"UpdateNode": 1000, "Forget": 1000, "Join": numExchanges, "Sync": numExchanges,
+	} {
 		t.Run(method, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := &callbackFixture{testCluster: newTestCluster(t)}
@@ -299,13 +303,12 @@ func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 				s.node = node
 				joinNode(t, s.other, node)
 				s.peer = s.addFakePeer("p", nil)
-				const numNodes = 1000
 				for i := range numNodes {
 					msg := s.peer.alive(1)
 					msg.Node = borrow(fmt.Sprint("x", i))
 					s.peer.send(node, msg.appendTo(nil))
 				}
-				waitUntil(t, 3*callbackTimeout, "all events", func() bool { return numEvents.Load() == numNodes })
+				waitUntil(t, 3*callbackTimeout, "all events", func() bool { return int(numEvents.Load()) == numNodes })
 				require.NoError(t, node.Shutdown())
 			})
 		})

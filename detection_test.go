@@ -457,7 +457,11 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 		},
 	}
 	for _, transport := range slices.Sorted(maps.Keys(transports)) {
-		for _, callback := range allCallbacks {
+		callbacks := allCallbacks
+		if transport != "mock" && !*thorough {
+			callbacks = []string{"NotifyMsg", "GetBroadcasts", "AckPayload"} // on the path of packets
+		}
+		for _, callback := range callbacks {
 			for run := range numRuns(1, 2*len(delays)) {
 				t.Run(fmt.Sprint(transport, "/", callback, "/", run), func(t *testing.T) {
 					inBubble(t, func(t *testing.T) {

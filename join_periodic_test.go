@@ -340,12 +340,16 @@ func TestSeedsIgnoreSlowLookupAfterLeave(t *testing.T) {
 func TestSeedsPerRoundAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
+		const numLargeRounds = 2 // each later round has one entry
 		var numCalls, numLookups atomic.Int64
 		m := c.addNode("n1", func(cfg *Config) {
 			cfg.DNSConfigPath = ""
 			cfg.SeedSource = func(context.Context) ([]string, error) {
 				round := numCalls.Add(1)
 				entries := make([]string, 2*maxSeedsPerRound)
+				if round > numLargeRounds {
+					entries = entries[:1]
+				}
 				for i := range entries {
 					entries[i] = fmt.Sprintf("host%d.round%d.example.com", i, round)
 				}
@@ -360,7 +364,8 @@ func TestSeedsPerRoundAreBounded(t *testing.T) {
 		})
 		time.Sleep(100 * time.Second)
 		require.InDelta(t, 8, numCalls.Load(), 1)
-		require.LessOrEqual(t, numLookups.Load(), numCalls.Load()*maxSeedsPerRound)
+		numSmallRounds := numCalls.Load() - numLargeRounds
+		require.LessOrEqual(t, numLookups.Load(), numLargeRounds*maxSeedsPerRound+numSmallRounds)
 	})
 }
 
@@ -422,7 +427,7 @@ func TestSeedsIgnoreEmptyEntry(t *testing.T) {
 // the seeds are separate entries, the addresses of one name, or the contents of the peers file.
 func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 	t.Parallel()
-	for _, stale := range []int{50, 200, 2000} {
+	for _, stale := range []int{50, 200, numRuns(600, 2000)} {
 		for _, kind := range []string{"entries", "a name", "peers"} {
 			runBubble(t, func(t *testing.T) {
 				c := newTestCluster(t)

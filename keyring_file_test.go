@@ -97,7 +97,7 @@ func TestKeyFileErrorsNameWrongFormat(t *testing.T) {
 		require.NotContains(t, fmt.Sprint(fileErr, parseErr), secret[:8])
 	}
 	random := rand.NewChaCha8([32]byte{1})
-	for i := range 60 {
+	for i := range numRuns(12, 60) {
 		raw := make([]byte, 16+8*(i%3))
 		_, _ = random.Read(raw)
 		for _, text := range []string{string(raw), string(raw) + "\n", "#" + string(raw[1:])} {

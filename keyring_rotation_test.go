@@ -151,7 +151,7 @@ func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 // member is ever suspected.
 func TestRotateKeyKeepsClusterConnected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		const within = 10 * time.Minute
+		within := time.Duration(numRuns(2, 10)) * time.Minute
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 		c := newTestCluster(t)
 		nodes := c.grow(4, func(cfg *Config) { cfg.SecretKey = oldKey })
@@ -163,7 +163,7 @@ func TestRotateKeyKeepsClusterConnected(t *testing.T) {
 			}()
 		}
 		for range 40 {
-			time.Sleep(time.Minute)
+			time.Sleep(within / 10)
 			require.True(t, allSeeAllAlive(nodes))
 			require.Zero(t, nodes[0].GetHealthScore())
 		}
@@ -225,7 +225,7 @@ func TestRotateKeyToleratesClockJump(t *testing.T) {
 // A rotation to another key, or back to the old key, supersedes the rotation in progress. Every
 // node ends up with the key that was requested last.
 func TestRotateKeySupersedesEarlierRotation(t *testing.T) {
-	const within = 2 * time.Minute
+	const within = 30 * time.Second
 	first, second, third := []byte("0123456789abcdef"), []byte("fedcba9876543210"), []byte("another key 1234")
 	for name, test := range map[string]struct {
 		after time.Duration // time since the start of the earlier rotation

@@ -64,7 +64,7 @@ func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 		require.ErrorContains(t, err, "give the key itself, not a passphrase or a file path")
 	}
 	random := rand.NewChaCha8([32]byte{}) // fixed seed, so the keys are reproducible
-	for range 10_000 {
+	for range numRuns(2000, 10_000) {
 		for _, size := range []int{16, 24, 32} {
 			key := make([]byte, size)
 			_, _ = random.Read(key)

@@ -123,7 +123,7 @@ func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic
 // When sending involves a dial, a machine that goes down is still detected, and no other member is
 // declared dead.
 func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
-	for _, n := range []int{3, 5, 10} {
+	for _, n := range []int{3, 5, 10}[:numRuns(2, 3)] {
 		forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
 			c := newTestCluster(t)
 			nodes, traces := c.growRecorded(n, useDialing)
@@ -242,9 +242,10 @@ func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
 		})
 		downNode.Store(&last)
 		c.network.Partition([]string{last})
-		time.Sleep(10 * time.Minute)
+		period := time.Duration(numRuns(3, 10)) * time.Minute // several reconnect intervals
+		time.Sleep(period)
 		before := len(lines.containing("[ERR]"))
-		time.Sleep(10 * time.Minute)
+		time.Sleep(period)
 		require.Empty(t, lines.containing("[ERR]")[before:])
 	})
 }

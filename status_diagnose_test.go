@@ -193,7 +193,7 @@ func TestStatusPacketLossHeadlineMatchesTransport(t *testing.T) {
 
 // While healthy nodes are restarted one at a time, the verdict on every node stays good.
 func TestStatusStaysGoodDuringRollingRestart(t *testing.T) {
-	for _, n := range []int{2, 5} {
+	for _, n := range []int{2, numRuns(3, 5)} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newTestCluster(t)
@@ -553,7 +553,7 @@ func TestStatusReportsUnusableKeyFileUntilItIsRepaired(t *testing.T) {
 				h := m.StatusHandler(StatusOptions{})
 
 				require.NoError(t, damage(path))
-				time.Sleep(2 * maxWarningAge)
+				time.Sleep(maxWarningAge + time.Minute)
 				verdict := verdictOf(t, h)
 				require.Equal(t, "Key file is not usable", verdict.Text)
 				require.Contains(t, verdict.Reasons[0], cause)

@@ -548,7 +548,7 @@ func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
 
 				for numFaults := 1; numFaults <= 2; numFaults++ {
 					require.NoError(t, test.damage(n, path))
-					time.Sleep(2 * maxWarningAge)
+					time.Sleep(maxWarningAge + time.Duration(numRuns(1, 5))*time.Minute)
 					requireLen(t, lines.containing("[WARN] memberlist: The TLS files", test.file), numFaults)
 					require.Len(t, reasons(), len(before)+1)
 					require.Contains(t, reasons()[len(before)], "its next start would fail")

@@ -358,6 +358,9 @@ func TestNameConflictThatHasEndedDoesNotFailShortLeave(t *testing.T) {
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 	for _, size := range []int{3, 10, 30}[:numRuns(2, 3)] {
 		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
+			if size > 3 && lifetime > time.Minute && !*thorough {
+				continue
+			}
 			for _, named := range []bool{false, true} {
 				t.Run(fmt.Sprint(size, lifetime, named), func(t *testing.T) {
 					runCluster(t, func(t *testing.T, base *cluster) {
@@ -512,7 +515,7 @@ func (c *twoClusters) requireSeparate(run ...any) {
 func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{500 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
-		for run := range numRuns(5, 200) {
+		for run := range numRuns(3, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
 				c.reuseAddress("b3", after)
@@ -530,7 +533,7 @@ func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 func TestAddressReuseWithSameNameKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{15 * time.Second, 5 * time.Minute} {
-		for run := range numRuns(5, 200) {
+		for run := range numRuns(3, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
 				c.reuseAddress("x", after)

@@ -258,7 +258,7 @@ func TestFallbackPingDetectsCrashWithPacketsBlocked(t *testing.T) {
 						waitUntil(t, 40*time.Second, "n5 is dead", func() bool { return seesState(m, "n5", memberlist.StateDead) })
 					}
 					require.Less(t, time.Since(died), 34*time.Second)
-					time.Sleep(2 * time.Minute)
+					time.Sleep(time.Duration(numRuns(40, 120)) * time.Second)
 					require.True(t, allSeeAllAlive(nodes[:4]))
 					for _, r := range recorders {
 						require.Zero(t, r.countTransitions(memberlist.StateSuspect, localNodeNames(nodes[:4])...))

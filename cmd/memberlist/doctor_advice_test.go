@@ -109,6 +109,7 @@ func requireOnlyLossBlamed(t *testing.T, env environment, addr string, flags ...
 func withoutProbes(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }
 
 func TestCommandsNamePacketLoss(t *testing.T) {
+	t.Parallel()
 	for _, loss := range []float64{0.25, 0.4} {
 		t.Run(fmt.Sprint("UDP and TCP at ", loss), func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, n *testNetwork) {

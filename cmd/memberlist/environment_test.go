@@ -24,7 +24,18 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-var seedFlag = flag.Uint64("seed", 1, "random seed for the tests in virtual time; 0 picks a new one")
+var (
+	seedFlag = flag.Uint64("seed", 1, "random seed for the tests in virtual time; 0 picks a new one")
+	thorough = flag.Bool("thorough", false, "run more scenarios")
+)
+
+// numRuns returns the number of a test's scenarios: few by default, many with -thorough.
+func numRuns(few, many int) int {
+	if *thorough {
+		return many
+	}
+	return few
+}
 
 // testSeed returns the seed for a test, and logs it if the test fails.
 func testSeed(t *testing.T) uint64 {

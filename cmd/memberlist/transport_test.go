@@ -222,6 +222,7 @@ func (c *framedCluster) framedEnvironment() environment {
 }
 
 func TestTransportReachesApplications(t *testing.T) {
+	t.Parallel()
 	forEachApplication(t, func(t *testing.T, c *framedCluster) {
 		a, b, victim := c.start("a"), c.start("b"), c.start("victim")
 		join(t, b, a)
@@ -256,9 +257,12 @@ func TestTransportReachesApplications(t *testing.T) {
 // Whatever flags are missing or wrong, a command does not harm the node, does not blame it, and
 // names the flag to check.
 func TestTransportWithWrongFlagsIsHarmless(t *testing.T) {
+	t.Parallel()
 	key := hex.EncodeToString([]byte("0123456789abcdef"))
 	forEachApplication(t, func(t *testing.T, c *framedCluster) {
 		addr := c.start("a").LocalNode().Address()
+		commands := []string{"members", "ping", "doctor"}
+		numCommands := 0
 		for _, name := range append([]string{""}, transportNames...) {
 			for _, assumed := range []application{{}, {usesTLS: true}, {label: "prod"}, {usesTLS: true, label: "prod"}} {
 				assumed.transport = transportName(name)
@@ -267,7 +271,10 @@ func TestTransportWithWrongFlagsIsHarmless(t *testing.T) {
 					if assumed == c.application && keyFlags == nil {
 						continue
 					}
-					for _, command := range []string{"members", "ping", "doctor"} {
+					// Each combination of flags gets one of the commands in turn, or all with -thorough.
+					for range numRuns(1, len(commands)) {
+						command := commands[numCommands%len(commands)]
+						numCommands++
 						flags := append(c.flags(assumed), keyFlags...)
 						out, status := c.run(command, flags, addr)
 						require.NotZero(t, status, "%s %v: %s", command, flags, out)

@@ -411,12 +411,18 @@ func (trial faultTrial) run(t *testing.T) {
 	}
 	healthy, victim := trial.size-1, 0
 	end := trial.fault(c, trial.numVictims)
-	for _, seconds := range []int{0, 1, 2, 3, 4, 5, 6, 7, 9, 12, 18, 27, 38, 55, 100} {
+	during := []int{0, 2, 4, 6, 9, 18, 38, 100}
+	after := []int{0, 2, 8}
+	if *thorough {
+		during = append(during, 1, 3, 5, 7, 12, 27, 55)
+		after = append(after, 1, 4, 15)
+	}
+	for _, seconds := range during {
 		examine("into the fault", seconds, trial.seconds, healthy, victim, externalHost)
 	}
 	time.Sleep(time.Duration(trial.seconds) * time.Second)
 	end()
-	for _, seconds := range []int{0, 1, 2, 4, 8, 15} {
+	for _, seconds := range after {
 		examine("after the fault", seconds, 60, healthy, victim)
 	}
 	time.Sleep(time.Minute)

@@ -89,7 +89,7 @@ func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				restartedAt := time.Now()
 				trial.requireCause(t, c, restartedAt)
-				for _, stop := range []func(int){c.killNode, c.closeNode, c.killNode} {
+				for _, stop := range []func(int){c.killNode, c.closeNode, c.killNode}[:numRuns(2, 3)] {
 					c.restartAll(stop)
 					time.Sleep(15 * time.Second)
 					trial.requireCause(t, c, restartedAt)
