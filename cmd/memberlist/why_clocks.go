@@ -23,7 +23,7 @@ type changeID struct {
 
 // changeID returns the identity of the change that the entry records. It reports false unless all
 // members record that change at about the same time: a member list can be much older than its
-// merge.
+// merge. Identities recur, because each process starts at the same incarnation.
 func (e *journalEntry) changeID() (id changeID, ok bool) {
 	return changeID{e.about, e.to, e.incarnation}, !e.isObservation() && e.reason != memberlist.ReasonListed
 }
@@ -59,6 +59,9 @@ func (ev *evidence) alignSavedJournals() {
 // clockError returns by how much the entries of one process seem too old, which is less than limit.
 // It returns 0 if another journal confirms the time of any entry within the tolerance, or if no
 // other journal has any of the changes.
+//
+// Only the changes about the process itself can move its entries. A change about a peer may have
+// recurred while the node was down, and would then be mistaken for the saved one.
 func (index changeIndex) clockError(entries []journalEntry, limit, tolerance time.Duration) time.Duration {
 	var offsets []time.Duration
 	for i := range entries {
@@ -72,7 +75,7 @@ func (index changeIndex) clockError(entries []journalEntry, limit, tolerance tim
 			case other.observer == e.observer:
 			case offset.Abs() <= tolerance:
 				return 0
-			case offset > 0 && offset < limit:
+			case e.about == e.observer.name && offset > 0 && offset < limit:
 				offsets = append(offsets, offset)
 			}
 		}

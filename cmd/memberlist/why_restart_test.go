@@ -245,3 +245,32 @@ func TestWhyCountsMemberKilledDuringPartitionAsPartitioned(t *testing.T) {
 	require.Contains(t, found[0].Nodes, "a")
 	require.Contains(t, found[0].Text, " a, b and c on ")
 }
+
+// The only node with a saved journal starts last, so its peers have since recorded new joins with
+// the same names and incarnations as the saved ones.
+func TestWhyDoesNotRedateJournalAfterColdStart(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "peers")
+	saving := func(cfg *memberlist.Config) { cfg.PeersFile = path }
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		saver := n.startNode("saver", saving)
+		nodes := n.startCluster([]string{"b", "c"})
+		join(t, saver, nodes[0])
+		victim := n.startNode("victim")
+		join(t, victim, nodes[0])
+		time.Sleep(time.Minute)
+		crashedAt := time.Now()
+		require.NoError(t, victim.Shutdown())
+		time.Sleep(time.Minute)
+		for _, m := range append(nodes, saver) {
+			require.NoError(t, m.Shutdown())
+		}
+
+		time.Sleep(3 * time.Hour)
+		nodes = n.startCluster([]string{"b", "c", "victim"})
+		time.Sleep(10 * time.Minute)
+		join(t, n.startNode("saver", saving), nodes[0])
+		time.Sleep(10 * time.Second)
+		out, _, _ := n.runCLI("why", "-since", "24h", nodes[0].LocalNode().Address())
+		require.Contains(t, out, crashedAt.UTC().Format("2006-01-02 15:04"))
+	})
+}
