@@ -290,12 +290,21 @@ func (c *core) appendExtraRecords(now instant, list []nodeRecord, remote remoteS
 	return c.appendMissedTombstones(now, list, remote.entries)
 }
 
-// recordDropped adds to the journal the addresses of the dead members that reap is about to remove,
-// so that an operator can find out whether they are still running.
+// recordDropped adds to the journal the addresses of the dead members that reap is about to remove
+// from the lists, so that an operator can find out whether they are still running.
 func (c *core) recordDropped(now instant) {
 	for _, ts := range c.tombstones.order {
-		if ts.state() == StateDead && !ts.secondHand && c.tombstones.isExpired(now, ts) {
-			c.journal.observe(newObservation(now, ReasonDropped, ts.node.Name, ts.node.Address()))
+		if ts.state() == StateDead && !ts.secondHand && c.tombstones.isListingOver(now, ts) {
+			c.journal.add(newObservation(now, ReasonDropped, ts.node.Name, ts.node.Address()))
 		}
 	}
+}
+
+// isListingOver reports whether the next reap is the one after which a dead node is neither recent
+// nor lost.
+func (set *tombstoneSet) isListingOver(now instant, ts *tombstone) bool {
+	if set.cfg.ReconnectInterval > 0 {
+		return set.isExpired(now, ts)
+	}
+	return ts.recent && now.sub(ts.stateChangedAt) > set.cfg.GossipToTheDeadTime
 }
