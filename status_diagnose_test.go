@@ -420,6 +420,32 @@ func TestStatusStopsReportingBlockedTCPSoonAfterItEnds(t *testing.T) {
 	})
 }
 
+// In a larger cluster, minutes pass before the next push/pull with the same member.
+func TestStatusKeepsReportingUnreachedMemberWithoutNamingCause(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		transport := new(dialFailingTransport)
+		m := c.addNode("x", func(cfg *Config) {
+			transport.MockTransport = cfg.Transport.(*MockTransport)
+			cfg.Transport = transport
+			cfg.PushPullInterval = 4 * time.Minute
+		})
+		blocked, other := c.addNode("blocked"), c.addNode("other")
+		joinNode(t, blocked, m)
+		joinNode(t, other, m)
+		time.Sleep(30 * time.Second)
+		page, addr := m.StatusHandler(StatusOptions{}), blocked.LocalNode().Address()
+		transport.to.Store(&addr)
+		for verdictOf(t, page).Text != "TCP is blocked" {
+			require.Less(t, time.Since(m.engine.epoch), 3*time.Hour)
+			time.Sleep(10 * time.Second)
+		}
+		require.NoError(t, m.Sync(t.Context(), other.LocalNode()))
+		time.Sleep(90 * time.Second)
+		require.Regexp(t, "^{warning Connections fail .*blocked responds over UDP", fmt.Sprint(verdictOf(t, page)))
+	})
+}
+
 func TestStatusDoesNotBlameFirewallForOneLostProbe(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
