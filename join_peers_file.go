@@ -173,6 +173,8 @@ func (p *peersFile) save() (attempted bool) {
 	var err error
 	attempted = !p.file.rejected && p.file.written != text
 	if attempted {
+		// The disk may have been full or unmounted until now. If it still is, the write fails too.
+		_ = os.MkdirAll(filepath.Dir(p.config.PeersFile), 0o700)
 		if err = replaceFile(p.config.PeersFile, text); err == nil {
 			p.file.written = text
 			p.file.loggedAt = time.Time{}

@@ -495,3 +495,17 @@ func TestPeersFileDirectoryIsCreatedOnceDiskWorks(t *testing.T) {
 		require.FileExists(t, path+".journal")
 	})
 }
+
+func TestPeersFileDirectoryIsNotRecreatedByClose(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "state")
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile = filepath.Join(dir, "peers") })
+		joinNode(t, m, c.addNode("n2"))
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.NoError(t, os.RemoveAll(dir))
+		require.NoError(t, m.Close())
+		require.NoDirExists(t, dir)
+	})
+}
