@@ -81,8 +81,9 @@ func (m *Memberlist) RotateKey(ctx context.Context, key []byte, within time.Dura
 // KeyringStatus reports how much each key in Config.Keyring has decrypted, and when it was last
 // used. The result is in keyring order, and is nil if there are no keys.
 //
-// During a key rotation, remove the old key once its LastUsed is several minutes old on all nodes,
-// which shows that no node encrypts with it anymore.
+// During a key rotation, remove the old key once its LastUsed is ten minutes old on all nodes,
+// which shows that no node encrypts with it anymore. Wait longer if Config.PushPullInterval is
+// above the LAN preset's.
 func (m *Memberlist) KeyringStatus() []KeyStatus {
 	var all []KeyStatus
 	for i, key := range m.config.Keyring.load() {

@@ -209,6 +209,8 @@ var sections = []section{
 			{"Push/pull of 10,000 members: traffic in both directions", `^Push/pull between`},
 			{"`ZoneSelection` with three zones: cross-zone traffic, relative to none", `^ZoneSelection.*cross-zone`},
 			{"`ZoneSelection` with three zones: broadcast latency, 99th percentile, relative to none", `^ZoneSelection.*99th`},
+			{"`ZoneSelection` with three zones: missed deliveries per million", `^ZoneSelection.*per million( \||$)`},
+			{"The same without `ZoneSelection`", `^ZoneSelection.*per million without`},
 		},
 	},
 	{
@@ -263,6 +265,7 @@ var sections = []section{
 		rows: []rowSelector{
 			{"Receive gossip with new updates, per update", `^Receive gossip with new updates, per update: plain`},
 			{"Receive a ping and send the ack", `^Receive a ping and send the ack: default`},
+			{"Receive a ping and send the ack, without compression", `^Receive a ping and send the ack: plain`},
 			{"Decrypt and deliver a user message of 1.4 KB", `^Decrypt .* deliver its user message: one key`},
 			{"Receive a push/pull of 10,000 members", `^Receive a push/pull of 10,000 members: plain`},
 			{"Join a cluster of 10,000 members", `^Join a cluster`},
