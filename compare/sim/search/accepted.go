@@ -174,6 +174,12 @@ var costs = []cost{
 		maxRatio:  4,
 	},
 	{
+		situation: "A burst exceeds `HandoffQueueDepth`",
+		applies:   overflowsReceiver,
+		metrics:   []Metric{metricLateWrites},
+		maxExcess: unlimited,
+	},
+	{
 		situation: "Slow transport or callback",
 		applies:   func(_ Plan, su *Setup) bool { return su.PingCompleteDelay > time.Second },
 		metrics:   []Metric{metricTraffic},
@@ -257,6 +263,12 @@ func mayOvertake(p Plan, su *Setup) bool {
 // fillsQueue reports whether an application has more broadcasts at times than a gossip round takes.
 func fillsQueue(p Plan, su *Setup) bool {
 	return su.neverRunsEmpty() || su.LastWrites >= 20 || p.hasStep(stepBurst, stepLeaveAndJoin)
+}
+
+// overflowsReceiver reports whether a burst has more messages than a slow receiver can queue.
+func overflowsReceiver(p Plan, su *Setup) bool {
+	isTooLong := func(st Step) bool { return st.Kind == stepBurst && st.Items > su.config.HandoffQueueDepth }
+	return su.NotifyMsgDelay > 0 && slices.ContainsFunc(p.Steps, isTooLong)
 }
 
 // saturatesLink reports whether the data of a plan can occupy a link for seconds.

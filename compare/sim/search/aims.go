@@ -72,7 +72,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 14, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
+		weight: 18, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "2 3 5 5 8"},
