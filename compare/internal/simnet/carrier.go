@@ -17,8 +17,9 @@ type Carrier interface {
 	Streams() <-chan net.Conn
 }
 
-// defaultCarrierBacklog is the accept backlog of a Go listener on current Linux (net.core.somaxconn).
-// A carrier that opens a connection for each packet would fill a smaller one during a short stall.
+// defaultCarrierBacklog is the accept backlog of a Go listener on current Linux
+// (net.core.somaxconn). A carrier that opens a connection for each packet would fill a smaller one
+// during a short stall.
 const defaultCarrierBacklog = 4096
 
 // demultiplexer separates the incoming connections that carry packets from the library's streams.

@@ -87,9 +87,9 @@ func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
 }
 
 // recurs replays a finding, and reports whether it is more than a rare accident. A violation that
-// occurs in one run of ten is confirmed with a probability of 2 %, and one that occurs in every other
-// run with a probability of 67 %. Violations in the replays that cannot be due to chance are added to
-// outcome.
+// occurs in one run of ten is confirmed with a probability of 2 %, and one that occurs in every
+// other run with a probability of 67 %. Violations in the replays that cannot be due to chance are
+// added to outcome.
 func (e *Examiner) recurs(f Finding, outcome Outcome) bool {
 	const (
 		goal      = 3

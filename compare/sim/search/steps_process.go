@@ -103,8 +103,9 @@ func (s *simulation) leaveAndJoin(st Step) {
 	s.writeBurst(st)
 }
 
-// leaveAndClose takes a node off the network for Step.For. Meanwhile, the node imports data and calls
-// Leave with the timeout Step.Delay, which fails. It calls Close as soon as the network is back.
+// leaveAndClose takes a node off the network for Step.For. Meanwhile, the node imports data and
+// calls Leave with the timeout Step.Delay, which fails. It calls Close as soon as the network is
+// back.
 func (s *simulation) leaveAndClose(st Step) {
 	defer s.lockNodes([]int{s.firstNumber(st)})()
 	p := s.target(st)

@@ -6,8 +6,8 @@
 //	go run ./sim/cmd/search -plan 'Nodes=3 MessageInterval=50ms; outage For=2.5s' -log /tmp/search.log
 //
 // The first form examines the plans of consecutive seeds, shrinks those that fail, and prints how
-// often each check could have failed. The second form examines the plans of a corpus. The third form
-// replays a plan, and prints its verdicts and metrics.
+// often each check could have failed. The second form examines the plans of a corpus. The third
+// form replays a plan, and prints its verdicts and metrics.
 //
 // The exit status is 1 if a check is violated, if a plan of the corpus is worse than with another
 // version, or if a check could have failed in too few plans. A random plan that is worse than with

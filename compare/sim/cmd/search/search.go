@@ -123,8 +123,8 @@ func (s *searcher) examine(e *search.Examiner, t task) []search.Finding {
 	return findings
 }
 
-// report records and prints a finding, with the command that replays it. It shrinks the first random
-// plan that fails each check.
+// report records and prints a finding, with the command that replays it. It shrinks the first
+// random plan that fails each check.
 func (s *searcher) report(e *search.Examiner, t task, f search.Finding) {
 	if !f.IsFailure() {
 		s.note(t, f)
