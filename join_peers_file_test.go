@@ -489,7 +489,7 @@ func TestPeersFileDirectoryIsCreatedOnceDiskWorks(t *testing.T) {
 		time.Sleep(time.Minute)
 		requireLen(t, lines.containing("Directory of the peers file is missing"), 1)
 		require.NoError(t, os.Mkdir(volume+".mount", 0o700))
-		time.Sleep(time.Minute)
+		time.Sleep(2 * peersWriteInterval)
 		require.FileExists(t, path)
 		require.NoError(t, m.Close())
 		require.FileExists(t, path+".journal")
