@@ -191,10 +191,9 @@ func (h *handover) run(ctx context.Context) handoverResult {
 	if !h.hadLeft {
 		s.hasGivenUp.Store(false)
 	}
-	hasDelegate := s.config.effectiveDelegate() != nil
 	peers := s.engine.handoverPeers()
 	switch {
-	case !hasDelegate:
+	case s.config.effectiveDelegate() == nil:
 	case peers.mayExist:
 		err = h.runInTurn(ctx)
 	case peers.haveGone && !wasAcked:
@@ -210,7 +209,7 @@ func (h *handover) run(ctx context.Context) handoverResult {
 	if h.result.isUnacked {
 		s.hasGivenUp.Store(true)
 	}
-	h.result.isComplete = err == nil && !s.hasGivenUp.Load() && (peers.mayExist || !hasDelegate)
+	h.result.isComplete = err == nil && !s.hasGivenUp.Load() && peers.mayExist
 	if (err == errNoRecipient || err == errMembersDied) && !h.isPassedOn {
 		// What earlier leavers have handed over can only be delivered locally.
 		h.result.err = cmp.Or(h.result.err, s.backlog.drain(ctx))

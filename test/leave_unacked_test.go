@@ -313,13 +313,14 @@ func TestHandedOverDescribesLatestLeave(t *testing.T) {
 	})
 }
 
-func TestHandedOverIsTrueWithoutData(t *testing.T) {
+func TestHandedOverWithoutDataIsTrueExceptOnLastNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		withoutDelegate := c.grow(1)[0]
-		withoutBroadcasts := c.grow(1, new(messageSet).record)[1]
-		for _, m := range []*memberlist.Memberlist{withoutBroadcasts, withoutDelegate} {
+		nodes := c.grow(2, new(messageSet).record)
+		withoutBroadcasts, last := nodes[1], nodes[2]
+		for _, m := range []*memberlist.Memberlist{withoutDelegate, withoutBroadcasts, last} {
 			require.NoError(t, m.Close())
-			require.True(t, m.HandedOver())
+			require.Equal(t, m != last, m.HandedOver(), m.LocalNode().Name)
 		}
 	})
 }
