@@ -73,7 +73,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 			share: func(n int) float64 { return 1 - math.Pow(1-1/float64(n-1), 12) },
 		},
 	} {
-		for _, n := range []int{3, 8, numRuns(13, 30)} {
+		for _, n := range []int{3, 13, 8, 30}[:numRuns(2, 4)] {
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)

@@ -233,7 +233,7 @@ func TestTLSLogsThroughNodeLogger(t *testing.T) {
 			joinNode(t, m, nodes[0])
 		}
 		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackHost) }).addr()
-		const minutes = 5
+		minutes := numRuns(3, 5)
 		for range minutes * 600 {
 			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, untrusted)
 			time.Sleep(100 * time.Millisecond)

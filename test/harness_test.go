@@ -45,6 +45,7 @@ func numRuns(few, many int) int {
 // TestMain fails if a goroutine of the library outlives the tests.
 func TestMain(m *testing.M) {
 	_, _ = net.LookupHost("localhost") // the first lookup creates a channel that no bubble may own
+	debug.SetGCPercent(400)            // the tests produce a lot of garbage but retain little
 	if m.Run() != 0 {
 		return
 	}

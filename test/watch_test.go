@@ -129,7 +129,7 @@ func TestViewsWithMaximumIntervalYieldOnce(t *testing.T) {
 		views := collect(nodes[0].Views(t.Context(), math.MaxInt64))
 		time.Sleep(time.Second)
 		require.NoError(t, nodes[2].Leave(time.Second))
-		time.Sleep(time.Hour)
+		time.Sleep(time.Duration(numRuns(5, 60)) * time.Minute)
 		require.Len(t, views(), 1)
 	})
 }

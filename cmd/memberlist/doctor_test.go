@@ -24,7 +24,6 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -349,15 +348,34 @@ func TestDoctorDiagnosesLoneFailingAddress(t *testing.T) {
 func TestDoctorSuspectsTunnelToDeadNode(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
-	var resets atomic.Bool
+	for name, test := range map[string]struct {
+		args   []string
+		resets bool
+	}{
+		"no flags":         {},
+		"label":            {args: []string{"-label", "shop"}},
+		"TLS":              {args: []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}},
+		"also a live node": {args: []string{startNode(t, "a").LocalNode().Address()}},
+		"connection reset": {resets: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			out, stderr, _ := runCLI(t, append([]string{"doctor", startDeadTunnel(t, test.resets)}, test.args...)...)
+			require.Contains(t, out+stderr, "is a tunnel or a proxy")
+		})
+	}
+}
+
+// startDeadTunnel returns the address of a listener that closes or resets every connection.
+func startDeadTunnel(t *testing.T, resets bool) string {
 	tunnel, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer tunnel.Close()
+	t.Cleanup(func() { _ = tunnel.Close() })
 	go func() {
 		for conn, err := tunnel.Accept(); err == nil; conn, err = tunnel.Accept() {
 			go func() {
 				defer conn.Close()
-				if resets.Load() {
+				if resets {
 					_, _ = conn.Read(make([]byte, 1))
 					_ = conn.(*net.TCPConn).SetLinger(0)
 					return
@@ -367,16 +385,7 @@ func TestDoctorSuspectsTunnelToDeadNode(t *testing.T) {
 			}()
 		}
 	}()
-	named := func(args ...string) {
-		out, stderr, _ := runCLI(t, append([]string{"doctor", tunnel.Addr().String()}, args...)...)
-		require.Contains(t, out+stderr, "is a tunnel or a proxy", args)
-	}
-	named()
-	named("-label", "shop")
-	named("-tls-ca", ca, "-tls-cert", cert, "-tls-key", key)
-	named(startNode(t, "a").LocalNode().Address())
-	resets.Store(true)
-	named()
+	return tunnel.Addr().String()
 }
 
 // Through a tunnel to one node, no member is reachable at its advertised address. Doctor must not

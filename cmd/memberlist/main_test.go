@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 	}
 	// The tests in real time mostly wait, so the default of one test per core is too low. A
 	// -parallel flag on the command line still takes precedence.
-	if err := flag.Set("test.parallel", "8"); err != nil {
+	if err := flag.Set("test.parallel", "16"); err != nil {
 		panic(err)
 	}
 	debug.SetGCPercent(400) // the tests produce a lot of garbage but retain little

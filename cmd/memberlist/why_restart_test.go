@@ -81,6 +81,7 @@ func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 	t.Parallel()
 	for _, trial := range savedTrials {
 		t.Run(trial.name, func(t *testing.T) {
+			t.Parallel() // the nodes wait for the disk
 			synctest.Test(t, func(t *testing.T) {
 				c := newSavingCluster(t, trial.size, t.TempDir())
 				end := trial.fault(c, trial.numVictims)
@@ -113,6 +114,7 @@ func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 			"killed":                  {(*faultyCluster).killNode, 45 * time.Second, false},
 		} {
 			t.Run(trial.name+"/"+name, func(t *testing.T) {
+				t.Parallel() // the nodes wait for the disk
 				synctest.Test(t, func(t *testing.T) {
 					c := newSavingCluster(t, trial.size, t.TempDir())
 					end := trial.fault(c, trial.numVictims)
@@ -188,6 +190,7 @@ func TestWhyKeepsCauseSavedUnderWrongClock(t *testing.T) {
 		"closed in the future": {(*faultyCluster).closeNode, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel() // the nodes wait for the disk
 			synctest.Test(t, func(t *testing.T) {
 				c := newSavingCluster(t, trial.size, t.TempDir())
 				beganAt := time.Now()
