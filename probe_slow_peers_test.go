@@ -242,10 +242,9 @@ func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
 		})
 		downNode.Store(&last)
 		c.network.Partition([]string{last})
-		period := time.Duration(numRuns(3, 10)) * time.Minute // several reconnect intervals
-		time.Sleep(period)
+		time.Sleep(10 * time.Minute)
 		before := len(lines.containing("[ERR]"))
-		time.Sleep(period)
+		time.Sleep(10 * time.Minute)
 		require.Empty(t, lines.containing("[ERR]")[before:])
 	})
 }
