@@ -96,6 +96,7 @@ type runningHandover struct {
 type handoverResult struct {
 	err             error
 	isUnacked       bool // although err is nil, some of the data has not been acked
+	hasAck          bool // a node has acked some of the data
 	isComplete      bool // a member has acked all the data, or there was none
 	numUnresponsive int  // members that were presumed gone
 }

@@ -107,6 +107,7 @@ func (h *handover) deliver(ctx context.Context, data handoverData) (*handoverRou
 		h.unacked = r.unackedData()
 		return nil, err
 	}
+	h.result.hasAck = true
 	// An ack does not cover every way of sending, such as packets without a ping. The first ack is
 	// checked now, because the round forgets a recipient that leaves.
 	isCovered := len(r.unackedData().msgs) == 0
