@@ -78,7 +78,7 @@ jobs:
     env:
       PART: ${{ matrix.part }}
       # These parts use network namespaces.
-      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "race", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
     steps:
       - uses: actions/checkout@v7
         with:
