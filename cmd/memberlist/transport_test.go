@@ -10,10 +10,12 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
+	"go/version"
 	"io"
 	"log"
 	"net"
 	"net/http"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -48,10 +50,29 @@ func forEachApplication(t *testing.T, test func(t *testing.T, c *framedCluster))
 	} {
 		for _, a.label = range []string{"", "prod"} {
 			t.Run(a.String(), func(t *testing.T) {
+				if a.transport == transportCkit {
+					reserveHTTP2Server(t)
+				}
 				inVirtualTime(t, func(t *testing.T, n *testNetwork) { test(t, newFramedCluster(n, a)) })
 			})
 		}
 	}
+}
+
+// http2ServerMu is held by the test that runs HTTP/2 servers in virtual time.
+var http2ServerMu sync.Mutex
+
+// reserveHTTP2Server lets t run HTTP/2 servers in a synctest bubble. In Go 1.25, all servers share a
+// pool of channels, and a channel from another bubble causes a panic. Such tests therefore take
+// turns, and each empties the pool.
+func reserveHTTP2Server(t *testing.T) {
+	if version.Compare(runtime.Version(), "go1.26") >= 0 {
+		return
+	}
+	http2ServerMu.Lock()
+	t.Cleanup(http2ServerMu.Unlock)
+	runtime.GC() // a pool keeps its contents for one collection
+	runtime.GC()
 }
 
 // framedCluster is a cluster that the commands can reach only through an application's framing.
