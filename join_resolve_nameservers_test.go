@@ -45,7 +45,7 @@ func losingQueries(n int64, z dnsZone) dnsResponder {
 // serveDNSOverUDP starts a name server on loopback, and returns its address.
 func serveDNSOverUDP(t *testing.T, respond dnsResponder) string {
 	t.Helper()
-	conn, err := net.ListenPacket("udp", ownLoopbackIP()+":0")
+	conn, err := net.ListenPacket("udp", "127.0.0.1:0") // under Wine, other addresses cannot respond
 	require.NoError(t, err)
 	started := make(chan struct{})
 	server := &dns.Server{
