@@ -64,7 +64,9 @@ type peer struct {
 // start creates a node with the LAN preset, except that probes and gossip run five times as fast.
 func start(name, key string, port int) (*peer, error) {
 	p := &peer{meta: "first"}
-	p.queue = &memberlist.TransmitLimitedQueue{NumNodes: func() int { return 8 }, RetransmitMult: 4}
+	// There is no user state to repair a missed broadcast. With four copies among ten nodes, gossip
+	// would miss a node in many runs.
+	p.queue = &memberlist.TransmitLimitedQueue{NumNodes: func() int { return 8 }, RetransmitMult: 20}
 	config := memberlist.DefaultLANConfig()
 	config.Name = name
 	config.BindAddr = "127.0.0.1"
