@@ -547,6 +547,7 @@ func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
 				require.NoError(t, err)
 
 				for numFaults := 1; numFaults <= 2; numFaults++ {
+					synctest.Wait() // Windows cannot remove or replace a file that the node is reading
 					require.NoError(t, test.damage(n, path))
 					time.Sleep(maxWarningAge + time.Duration(numRuns(1, 5))*time.Minute)
 					requireLen(t, lines.containing("[WARN] memberlist: The TLS files", test.file), numFaults)
