@@ -47,14 +47,17 @@ func (n *testNetwork) withLoss(env environment, loss float64) environment {
 // awaitRoundTrip waits until a packet and its response get through. The retransmission timeout
 // doubles after each attempt.
 func (p *lossyPath) awaitRoundTrip(ctx context.Context, timeout time.Duration) error {
-	for ; p.drops() || p.drops(); timeout *= 2 {
+	for ; ; timeout *= 2 {
+		packetArrives := !p.drops()
+		if packetArrives && !p.drops() {
+			return nil
+		}
 		select {
 		case <-time.After(timeout):
 		case <-ctx.Done():
 			return os.ErrDeadlineExceeded
 		}
 	}
-	return nil
 }
 
 func (p *lossyPath) drops() bool {
