@@ -139,7 +139,6 @@ type mapDelegate struct{ *mapSharer }
 
 // broadcast queues every message that fits in a packet, as a Broadcaster does.
 func (d mapDelegate) broadcast(key string, msg []byte) error {
-	const packetOverhead = 200
 	d.sim.mu.Lock()
 	n := d.node
 	d.sim.mu.Unlock()
@@ -157,3 +156,6 @@ func (d mapDelegate) NotifyMsg(msg []byte) {
 
 func (d mapDelegate) LocalState(bool) []byte                { return d.state() }
 func (d mapDelegate) MergeRemoteState(state []byte, _ bool) { d.merge(state) }
+
+// packetOverhead is more than a packet needs in addition to a single broadcast.
+const packetOverhead = 200
