@@ -73,7 +73,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 			share: func(n int) float64 { return 1 - math.Pow(1-1/float64(n-1), 12) },
 		},
 	} {
-		for _, n := range []int{3, 13, 8, 30}[:numRuns(2, 4)] {
+		for _, n := range []int{8, 3, 13, 30}[:numRuns(2, 4)] {
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)
@@ -178,7 +178,7 @@ func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 		c := newTestCluster(t)
 		newApp := func() *gossipApp { return &gossipApp{queue: newTestQueue(n, 6), rebroadcasts: true} }
 		_, apps := growGossipApps(c, n, newApp, noPushPull)
-		for i := range numRuns(4, 10) {
+		for i := range numRuns(2, 10) {
 			g := newApp()
 			g.receivedAt = make(map[string]time.Time)
 			joinNode(t, c.addNode(fmt.Sprint("new", i), noPushPull, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])

@@ -3,6 +3,7 @@ package memberlist
 // This file tests the core's deadlines: timers and periodic tasks.
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -58,20 +59,22 @@ func TestTimersPopReleasesTarget(t *testing.T) {
 // A member that is repeatedly suspected and then refutes must not accumulate timers. Only the
 // timers of the latest suspicion have to remain.
 func TestTimersSweepRemovesStaleEntries(t *testing.T) {
+	t.Parallel()
 	c := newTestCore(t)
 	c.addMembers("b", "c", "d", "e", "f")
-	for incarnation := uint32(2); incarnation < 10_000; incarnation++ {
+	last := uint32(numRuns(2000, 10_000))
+	for incarnation := uint32(2); incarnation < last; incarnation++ {
 		c.receiveSuspect("b", incarnation-1, "c")
 		c.endStep(c.now)
 		c.receiveAlive("b", incarnation)
 		c.discardOutput()
 	}
-	c.receiveSuspect("b", 10_000, "c")
+	c.receiveSuspect("b", last, "c")
 	c.endStep(c.now)
 	require.LessOrEqual(t, len(c.timers.list), 2*minTimersToSweep)
 	require.LessOrEqual(t, cap(c.timers.list), 8*minTimersToSweep)
 	c.advance(time.Minute)
-	require.Equal(t, "dead@10000", c.view("b"), "the latest suspicion must still time out")
+	require.Equal(t, fmt.Sprint("dead@", last), c.view("b"), "the latest suspicion must still time out")
 }
 
 // A sweep keeps every timer that is not stale, and preserves their order.
@@ -109,6 +112,7 @@ func TestTimersShrinkAfterBurst(t *testing.T) {
 // A remote state may repeat a name, or accuse one member many times with increasing incarnations.
 // Merging it must not set a timer for each entry.
 func TestTimersStayFewWhenMergeRepeatsName(t *testing.T) {
+	t.Parallel()
 	for name, next := range map[string]func(i int) pushNodeState{
 		"same dead entry":     func(int) pushNodeState { return stateOf("x", 1, StateDead) },
 		"same suspect entry":  func(int) pushNodeState { return stateOf("x", 1, StateSuspect) },
@@ -120,7 +124,7 @@ func TestTimersStayFewWhenMergeRepeatsName(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCore(t)
 			c.addMembers("x", "a", "b", "d")
-			list := make([]pushNodeState, 5000)
+			list := make([]pushNodeState, numRuns(1000, 5000))
 			for i := range list {
 				list[i] = next(i)
 			}

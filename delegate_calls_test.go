@@ -276,7 +276,7 @@ func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 // else.
 func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 	// The cost of the state exchanges grows with the square of the number of nodes.
-	numExchanges := numRuns(200, 1000)
+	numExchanges := numRuns(100, 1000)
 	for method, numNodes := range map[string]int{
 		"UpdateNode": 1000, "Forget": 1000, "Join": numExchanges, "Sync": numExchanges,
 	} {

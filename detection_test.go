@@ -346,7 +346,7 @@ func TestSelfCheckPreventsAccusationsWithUDPBlocked(t *testing.T) {
 	for at := 700 * time.Millisecond; at < 1900*time.Millisecond; at += 150 * time.Millisecond {
 		durations = append(durations, at)
 	}
-	for _, isolation := range durations[:numRuns(3, len(durations))] {
+	for _, isolation := range durations[:numRuns(2, len(durations))] {
 		t.Run(isolation.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newTestCluster(t)
@@ -442,6 +442,7 @@ func awaitDetection(t *testing.T, nodes []*Memberlist, crashAfter, poll time.Dur
 // Any callback may take from 50 ms to forever, on one node or on all. A crash is still detected
 // within twice the usual time, and no healthy node is declared dead.
 func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
+	t.Parallel()
 	// With instant callbacks, the LAN preset needs up to two probe intervals to suspect a member of
 	// such a small cluster, and then the minimum suspicion timeout of 4 s.
 	const usual = 6 * time.Second
@@ -489,7 +490,7 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 							// peers, which these two callbacks slow down.
 							crashAfter += time.Minute
 						}
-						require.LessOrEqual(t, awaitDetection(t, nodes, crashAfter, 100*time.Millisecond), 2*usual)
+						require.LessOrEqual(t, awaitDetection(t, nodes, crashAfter, 250*time.Millisecond), 2*usual)
 					})
 				})
 			}

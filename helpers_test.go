@@ -43,8 +43,8 @@ func TestMain(m *testing.M) {
 	if flag.Lookup("test.bench").Value.String() == "" {
 		debug.SetGCPercent(400) // the tests produce a lot of garbage but retain little
 		if cores := strconv.Itoa(runtime.GOMAXPROCS(0)); flag.Lookup("test.parallel").Value.String() == cores {
-			// Some tests wait for each other, so run more of them than there are CPUs.
-			_ = flag.Set("test.parallel", strconv.Itoa(2*runtime.GOMAXPROCS(0)))
+			// Some tests wait in real time, so run more of them than there are CPUs.
+			_ = flag.Set("test.parallel", strconv.Itoa(4*runtime.GOMAXPROCS(0)))
 		}
 	}
 	code := m.Run()

@@ -168,6 +168,7 @@ func FuzzPeersFile(f *testing.F) {
 // If all nodes restart at their old addresses, they form one cluster again without seeds, whether
 // they were shut down, left the cluster or lost power.
 func TestPeersFileRestoresClusterAfterRestart(t *testing.T) {
+	t.Parallel()
 	for name, end := range map[string]func(*Memberlist){
 		"shutdown": func(m *Memberlist) { require.NoError(t, m.Shutdown()) },
 		"leave": func(m *Memberlist) {

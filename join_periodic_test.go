@@ -340,7 +340,7 @@ func TestSeedsIgnoreSlowLookupAfterLeave(t *testing.T) {
 func TestSeedsPerRoundAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		const numLargeRounds = 2 // each later round has one entry
+		numLargeRounds := int64(numRuns(1, 2)) // each later round has one entry
 		var numCalls, numLookups atomic.Int64
 		m := c.addNode("n1", func(cfg *Config) {
 			cfg.DNSConfigPath = ""

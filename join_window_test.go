@@ -110,6 +110,7 @@ func (c *testCluster) addSlowSeed(name string, stateSize, bitsPerSecond int) str
 
 // The fast seed is the last to accept its stream, and each slow push/pull takes about a minute.
 func TestJoinReachesFastSeedDespiteSlowSeeds(t *testing.T) {
+	t.Parallel()
 	for _, numSlow := range []int{1, 3} {
 		runBubble(t, func(t *testing.T) {
 			c := newTestCluster(t)

@@ -61,6 +61,7 @@ func readJournalSummary(t *testing.T, path string) string {
 // A damaged journal file is replaced, and another program's file is left unchanged. Neither blocks
 // the node.
 func TestJournalFileDamagedIsReplacedForeignIsKept(t *testing.T) {
+	t.Parallel()
 	intact := encodeJournal(journalSnapshot{Notes: []journalEntry{{Node: "x", Reason: ReasonPaused}}}, time.Now())
 	for name, file := range map[string]struct {
 		text string

@@ -183,7 +183,7 @@ func TestRotateKeyWaitsForLastNode(t *testing.T) {
 		nodes := c.grow(2, func(cfg *Config) { cfg.SecretKey = oldKey })
 		late := nodes[1].config.Keyring
 		require.NoError(t, late.AddKey(newKey))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(numRuns(10, 60))*time.Minute)
 		defer cancel()
 		require.ErrorIs(t, nodes[0].RotateKey(ctx, newKey, time.Minute), ErrTimeout)
 		require.Equal(t, [][]byte{newKey, oldKey}, nodes[0].config.Keyring.GetKeys())

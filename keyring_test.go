@@ -79,7 +79,7 @@ func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 // Adding a key costs at most one pass over the existing keys.
 func TestKeyringAddKeyScalesToManyKeys(t *testing.T) {
 	var ring Keyring
-	keys := make([][]byte, 3000)
+	keys := make([][]byte, numRuns(1000, 3000))
 	for i := range keys {
 		keys[i] = fmt.Appendf(nil, "%016d", i)
 		require.NoError(t, ring.AddKey(keys[i]))

@@ -395,6 +395,12 @@ func TestTransportSupportsLinkLocalAddresses(t *testing.T) {
 func TestNetTransportReportsSenderOfEachAddressKind(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add fe80::1/64 dev lo nodad")
+		// Linux adds the route to a new IPv6 address in the background, and drops packets until then.
+		waitUntil(t, waitLimit, "fe80::1 has a local route", func() bool {
+			routes, err := exec.Command("ip", "-6", "route", "show", "table", "local").Output()
+			require.NoError(t, err)
+			return strings.Contains(string(routes), "local fe80::1 ")
+		})
 		for _, ip := range []string{"127.0.0.1", "::1", "fe80::1%lo"} {
 			for _, bind := range []string{ip, ""} {
 				sender, receiver := openTestNetTransport(t, newDatagramIO, ip), openTestNetTransport(t, newDatagramIO, bind)

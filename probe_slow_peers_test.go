@@ -135,7 +135,7 @@ func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
 			waitUntil(t, 8*time.Second, fmt.Sprintf("all %d survivors detect the failure", n-1), func() bool {
 				return !slices.ContainsFunc(others, func(m *Memberlist) bool { return m.NumMembers() != n-1 })
 			})
-			time.Sleep(time.Minute)
+			time.Sleep(time.Duration(numRuns(30, 60)) * time.Second)
 			for _, m := range others {
 				require.Zero(t, traces[m.LocalNode().Name].countTransitions(StateDead, localNodeNames(others)...))
 			}
@@ -181,7 +181,7 @@ func TestReconnectDoesNotMonopolizeDialingTransport(t *testing.T) {
 		nodes, downNode := growWithDownNode(t, c, 3)
 		time.Sleep(3 * time.Minute)
 		var blocked time.Duration
-		for end := time.Now().Add(20 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
+		for end := time.Now().Add(time.Duration(numRuns(8, 20)) * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
 			blocked += measureDuration(func() { require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("x"))) })
 		}
 		require.Zero(t, blocked)
@@ -242,9 +242,9 @@ func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
 		})
 		downNode.Store(&last)
 		c.network.Partition([]string{last})
-		time.Sleep(10 * time.Minute)
+		time.Sleep(time.Duration(numRuns(2, 10)) * time.Minute)
 		before := len(lines.containing("[ERR]"))
-		time.Sleep(10 * time.Minute)
+		time.Sleep(time.Duration(numRuns(2, 10)) * time.Minute)
 		require.Empty(t, lines.containing("[ERR]")[before:])
 	})
 }

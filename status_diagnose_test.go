@@ -202,9 +202,10 @@ func TestStatusStaysGoodDuringRollingRestart(t *testing.T) {
 				for _, m := range nodes {
 					pages[m.config.Name] = m.StatusHandler(StatusOptions{})
 				}
+				interval := time.Second / time.Duration(numRuns(2, 5))
 				watch := func(d time.Duration) {
-					for range int(d / (200 * time.Millisecond)) {
-						time.Sleep(200 * time.Millisecond)
+					for range int(d / interval) {
+						time.Sleep(interval)
 						for name, page := range pages {
 							v := statusJSON(t, page, "").Verdict
 							require.Equal(t, "good", v.Level, "%s: %s %v", name, v.Text, v.Reasons)
@@ -478,9 +479,10 @@ func TestStatusReportsUnwritablePeersFile(t *testing.T) {
 		require.NoError(t, os.WriteFile(dir, nil, 0o600))
 		joinNode(t, c.addNode("n2"), m)
 		h := m.StatusHandler(StatusOptions{})
-		time.Sleep(150 * time.Minute)
+		numHours := numRuns(1, 2)
+		time.Sleep(time.Duration(numHours)*time.Hour + 5*time.Minute)
 		require.Equal(t, "Peers are not saved", verdictOf(t, h).Text)
-		requireLen(t, lines.containing("[ERR]", "Failed to write the peers file"), 3)
+		requireLen(t, lines.containing("[ERR]", "Failed to write the peers file"), 1+numHours)
 		require.NoError(t, os.Remove(dir))
 		require.NoError(t, os.Mkdir(dir, 0o700))
 		time.Sleep(2 * time.Minute)

@@ -390,6 +390,7 @@ func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 // The three steps of "Replace the CA" in docs/tls.md lose no member, however quickly they follow
 // each other. Like openssl, the test issues certificates that are valid from the current second.
 func TestTLSCAReplacementLosesNoMember(t *testing.T) {
+	t.Parallel()
 	for name, pace := range map[string]struct{ betweenSteps, betweenNodes time.Duration }{
 		"by hand":   {10 * time.Second, 14 * time.Second},
 		"by script": {0, time.Second},
@@ -517,6 +518,7 @@ func cloning(files getTLS) getTLS {
 
 // The node is alone, so no connection makes it read the files.
 func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
+	t.Parallel()
 	otherKey := func(n *tlsNet, path string) error {
 		_, keyFile, _ := n.writePEM(n.t.TempDir(), n.issue(n.template("a")))
 		return os.Rename(keyFile, path)
@@ -549,7 +551,10 @@ func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
 				for numFaults := 1; numFaults <= 2; numFaults++ {
 					synctest.Wait() // Windows cannot remove or replace a file that the node is reading
 					require.NoError(t, test.damage(n, path))
-					time.Sleep(maxWarningAge + time.Duration(numRuns(1, 5))*time.Minute)
+					if numFaults == 1 || *thorough {
+						time.Sleep(maxWarningAge) // the report must outlast that of a single warning
+					}
+					time.Sleep(time.Duration(numRuns(1, 5)) * time.Minute)
 					requireLen(t, lines.containing("[WARN] memberlist: The TLS files", test.file), numFaults)
 					require.Len(t, reasons(), len(before)+1)
 					require.Contains(t, reasons()[len(before)], "its next start would fail")

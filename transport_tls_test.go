@@ -234,9 +234,9 @@ func TestTLSLogsThroughNodeLogger(t *testing.T) {
 		}
 		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackHost) }).addr()
 		minutes := numRuns(3, 5)
-		for range minutes * 600 {
+		for range minutes * 120 {
 			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, untrusted)
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(500 * time.Millisecond)
 		}
 		found := len(lines.containing("[WARN] memberlist: Failed to connect to " + untrusted))
 		require.GreaterOrEqual(t, found, minutes-1)
@@ -275,7 +275,7 @@ func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
 		silent := n.NewTransport("silent") // never accepts a connection, so dials time out
 		defer silent.Shutdown()
 		_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, silent.addr.String())
-		time.Sleep(5 * time.Minute)
+		time.Sleep(time.Duration(numRuns(2, 5)) * time.Minute)
 		require.Equal(t, 3, nodes[0].NumMembers())
 		require.Empty(t, lines.containing("[WARN]"))
 		require.Equal(t, lines.containing("[ERR] memberlist: Push/Pull with n3 failed: ", "connection refused"),
@@ -399,7 +399,7 @@ func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 				}
 				good, atGood := start("good", test.change)
 				bad, atBad := start("bad", test.change, func(c *TLSTransportConfig) { test.wrong(n, c) })
-				for range 10 {
+				for range numRuns(3, 10) {
 					_, err := bad.Join([]string{good.LocalNode().Address()})
 					require.ErrorContains(t, err, test.fromBad)
 					_, err = good.Join([]string{bad.LocalNode().Address()})

@@ -358,7 +358,7 @@ func TestNameConflictThatHasEndedDoesNotFailShortLeave(t *testing.T) {
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 	for _, size := range []int{3, 10, 30}[:numRuns(2, 3)] {
 		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
-			if size > 3 && lifetime > time.Minute && !*thorough {
+			if size > 3 && lifetime != 3*time.Second && !*thorough {
 				continue
 			}
 			for _, named := range []bool{false, true} {

@@ -795,6 +795,7 @@ func grafanaProbeTiming(cfg *memberlist.Config) {
 }
 
 func TestHandoverOfWholeClusterEndsWithinFiveSeconds(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{3, 12} {
 		for _, within := range []time.Duration{0, 3 * time.Second} {
 			for _, hasData := range []bool{false, true} {

@@ -55,7 +55,7 @@ func TestLogSummarizesMassChanges(t *testing.T) {
 		for _, m := range nodes[20:] {
 			require.NoError(t, m.Shutdown())
 		}
-		time.Sleep(5 * time.Minute)
+		time.Sleep(time.Duration(numRuns(2, 5)) * time.Minute)
 		require.Equal(t, 21, first.NumMembers())
 		require.LessOrEqual(t, len(lines.containing("[INFO]")), 15)
 	})

@@ -23,7 +23,8 @@ import (
 // in the peers files prove that it is the same cluster. With a label, the names may have changed
 // too.
 func TestPeersFileReunitesNodesWithRotatedAddresses(t *testing.T) {
-	for _, nodes := range []int{2, 3, 5} {
+	t.Parallel()
+	for _, nodes := range []int{2, 3, 5}[:numRuns(2, 3)] {
 		for _, label := range []string{"", "mine"} {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {
 				dir := t.TempDir()

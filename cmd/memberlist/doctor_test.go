@@ -541,7 +541,7 @@ func TestDoctorDetectsMixedAddressFamilies(t *testing.T) {
 
 // Doctor holds the member lists of thousands of nodes at the same time.
 func TestNodeListsAreCompact(t *testing.T) {
-	nodes := make([]memberlist.NodeState, 2000)
+	nodes := make([]memberlist.NodeState, numRuns(1000, 2000))
 	for i := range nodes {
 		nodes[i] = listed(fmt.Sprint("node-", i), uint16(i), memberlist.StateAlive)
 	}
@@ -554,10 +554,10 @@ func TestNodeListsAreCompact(t *testing.T) {
 	}
 	runtime.GC()
 	runtime.ReadMemStats(&after)
-	require.Less(t, int(after.HeapAlloc)-int(before.HeapAlloc), 10<<20)
-	state, addr, known := lists[7].get("node-1999")
+	require.Less(t, int(after.HeapAlloc)-int(before.HeapAlloc), len(nodes)*len(nodes)*5/2)
+	state, addr, known := lists[7].get("node-999")
 	require.True(t, known)
-	require.Equal(t, "alive 10.0.0.1:1999", state.String()+" "+addr)
+	require.Equal(t, "alive 10.0.0.1:999", state.String()+" "+addr)
 }
 
 // A shell parses a quoted name as one word, whatever the name contains.

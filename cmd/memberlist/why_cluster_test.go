@@ -411,11 +411,11 @@ func (trial faultTrial) run(t *testing.T) {
 	}
 	healthy, victim := trial.size-1, 0
 	end := trial.fault(c, trial.numVictims)
-	during := []int{0, 2, 4, 6, 9, 18, 38, 100}
-	after := []int{0, 2, 8}
+	during := []int{0, 4, 9, 38, 100}
+	after := []int{0, 8}
 	if *thorough {
-		during = append(during, 1, 3, 5, 7, 12, 27, 55)
-		after = append(after, 1, 4, 15)
+		during = append(during, 1, 2, 3, 5, 6, 7, 12, 18, 27, 55)
+		after = append(after, 1, 2, 4, 15)
 	}
 	for _, seconds := range during {
 		examine("into the fault", seconds, trial.seconds, healthy, victim, externalHost)

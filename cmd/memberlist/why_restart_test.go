@@ -48,9 +48,9 @@ func (c *faultyCluster) restartAll(stop func(node int)) {
 // savedTrials are faults whose cause must survive restarts.
 var savedTrials = []faultTrial{
 	{name: "halves", size: 6, numVictims: 3, fault: partitions, seconds: 60, kinds: []string{"split"}},
-	{name: "minority", size: 7, numVictims: 2, fault: partitions, seconds: 60, kinds: []string{"split"}},
 	{name: "isolation", size: 5, numVictims: 1, fault: isolates, seconds: 40, kinds: []string{"cut-off"}},
 	{name: "one-way", size: 5, numVictims: 1, fault: mutes, seconds: 40, kinds: []string{"one-way"}},
+	{name: "minority", size: 7, numVictims: 2, fault: partitions, seconds: 60, kinds: []string{"split"}},
 	{name: "UDP blocked", size: 5, numVictims: 1, fault: blocksUDP, seconds: 40, kinds: []string{"udp-blocked"}},
 	{name: "TCP blocked", size: 5, numVictims: 1, fault: blocksTCP, seconds: 150, kinds: []string{"tcp-blocked"}},
 	{name: "hang", size: 5, numVictims: 1, fault: hangs, seconds: 20, kinds: []string{"restarted"}},
@@ -103,7 +103,7 @@ func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 // An operator restarts a member that was declared dead, although its network is at fault.
 func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 	t.Parallel()
-	for _, trial := range savedTrials[:4] {
+	for _, trial := range savedTrials[:numRuns(3, 4)] {
 		for name, how := range map[string]struct {
 			stop       func(*faultyCluster, int)
 			after      time.Duration // since the fault began
