@@ -25,6 +25,8 @@ type sharedSenderCluster struct {
 	reportsUDP bool // packets appear to come from UDP addresses
 	blocks     bool // a write waits for the sender
 
+	sendTime time.Duration // how long the sender needs for any other packet
+
 	vanished  sync.Map     // names of the nodes whose hosts have vanished
 	dialsHang atomic.Bool  // all dials time out
 	numDials  atomic.Int32 // dials by all nodes
@@ -78,7 +80,11 @@ func (s *sharedSenderTransport) WriteToAddress(b []byte, to Address) (time.Time,
 		s.cluster.numWasted.Add(1)
 	}
 	p := &sharedSend{buf: b, to: to, done: make(chan struct{})}
-	s.queue <- p
+	select {
+	case s.queue <- p:
+	default: // like ckit's queue, a full one loses a packet
+		return time.Now(), nil
+	}
 	if s.cluster.blocks {
 		select {
 		case <-p.done:
@@ -93,6 +99,9 @@ func (s *sharedSenderTransport) send(p *sharedSend) {
 	if s.cluster.hasVanished(p.to.Name) {
 		sleepContext(s.ctx, 5*time.Second+time.Millisecond)
 		return
+	}
+	if s.cluster.sendTime > 0 {
+		sleepContext(s.ctx, s.cluster.sendTime)
 	}
 	_, _ = s.MockTransport.WriteToAddress(p.buf, p.to)
 }
@@ -137,6 +146,34 @@ func TestDialCheckLetsProbesDetectVanishedHosts(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The application gossips more than the senders can carry, so every ack arrives after its probe has
+// ended. The dial checks still tell the vanished host from the others.
+func TestDialCheckRevealsVanishedHostWhileAllSendersAreBehind(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := &sharedSenderCluster{testCluster: newTestCluster(t), sendTime: 100 * time.Millisecond}
+		repeatFirstText := func(outbox []string, limit int) ([][]byte, []string) {
+			msgs, _ := takeFirstText(outbox, limit)
+			return msgs, outbox
+		}
+		app := &gossipApp{next: repeatFirstText, receivedAt: make(map[string]time.Time)}
+		nodes, traces := c.growRecorded(5, c.configure, func(cfg *Config) {
+			cfg.Delegate = app
+			cfg.PushPullInterval = 30 * time.Second
+		})
+		app.broadcast("status")
+		time.Sleep(90 * time.Second)
+
+		survivors := nodes[:4]
+		c.vanish(nodes[4])
+		waitUntil(t, 6*time.Minute, "all survivors have removed n5", func() bool {
+			return !slices.ContainsFunc(survivors, func(m *Memberlist) bool { return m.Member("n5") != nil })
+		})
+		for name, trace := range traces {
+			require.Zero(t, trace.countTransitions(StateDead, localNodeNames(survivors)...), name)
+		}
+	})
 }
 
 // A node joins while most hosts have vanished, and no peer can send it a packet, which would reveal

@@ -252,7 +252,21 @@ func (pp *peerPolicy) noteDialCheckAck(now instant, from Address) {
 // target did not. The ping-reqs were then probably stuck behind the ping to a vanished host, so the
 // missing nacks do not indicate that the local node is slow.
 func (pp *peerPolicy) isBlockedByTarget(probe *pendingProbe) bool {
-	return pp.dialCheckAckedAt > probe.startedAt && probe.target.acks.lastAckAt < probe.startedAt
+	return pp.hasDialCheckAckSince(probe.startedAt) && probe.target.acks.lastAckAt < probe.startedAt
+}
+
+// hasDialCheckAckSince reports whether any member has acked a dial check after t.
+func (pp *peerPolicy) hasDialCheckAckSince(t instant) bool { return pp.dialCheckAckedAt > t }
+
+// failsDialChecksAlone reports whether other members acked dial checks both before and during the
+// current attempt of a probe, while the target has acked nothing. This is the only self-check that
+// can pass while an application's gossip keeps ckit's sender so far behind that every ack is late.
+//
+// An ack shortly before the probe also counts for the target, because a passed check is not repeated
+// while it is valid.
+func (pp *peerPolicy) failsDialChecksAlone(probe *pendingProbe) bool {
+	return probe.hadDialCheckAck && pp.hasDialCheckAckSince(probe.sentAt) &&
+		probe.startedAt.sub(probe.target.acks.lastAckAt) > pp.cfg.dialCheckInterval()
 }
 
 // mayBeCongested reports whether m is a suspect that still responds on streams. Packets to a
