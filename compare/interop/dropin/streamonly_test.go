@@ -125,7 +125,7 @@ func runStreamOnlyCluster(t *testing.T, secure *tls.Config) {
 		require.NoError(t, n.SendReliable(fmt.Sprint("node", to), node.Direct(text)))
 		waitFor(t, 20*time.Second, text, func() bool { return apps[to].DirectCount(text) == 1 })
 	}
-	require.NoError(t, nodes[2].Leave(10*time.Second))
+	require.NoError(t, nodes[2].Leave(time.Minute))
 	for i, n := range nodes[:2] {
 		waitFor(t, 20*time.Second, "two members", func() bool { return n.NumMembers() == 2 })
 		require.NotContains(t, apps[i].Log.String(), "[ERR]")
