@@ -34,6 +34,7 @@ func takeFirstText(outbox []string, limit int) (msgs [][]byte, rest []string) {
 // rebroadcasts, repeats the same text, or uses a queue. With hashicorp/memberlist, the least-served
 // member receives on average more than twice the number that this test requires.
 func TestUserBroadcastsReachMembersFairly(t *testing.T) {
+	t.Parallel()
 	const numTexts = 60
 	for name, app := range map[string]struct {
 		make  func(n int) *gossipApp
@@ -73,7 +74,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 			share: func(n int) float64 { return 1 - math.Pow(1-1/float64(n-1), 12) },
 		},
 	} {
-		for _, n := range []int{8, 3, 13, 30}[:numRuns(2, 4)] {
+		for _, n := range []int{8, 3, 13, 30}[:numRuns(1, 4)] {
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)
@@ -588,7 +589,7 @@ func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return &gossipApp{next: takeFirstText} },
 			noPushPull, useCustomTransport)
-		const messages = 300
+		messages := numRuns(200, 300)
 		for i := range messages {
 			apps[0].broadcast(fmt.Sprint(i))
 			require.NoError(t, nodes[0].UpdateNode(time.Second))

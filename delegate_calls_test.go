@@ -275,6 +275,7 @@ func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 // join at the same time. This delays the events by one second in total, and does not delay anything
 // else.
 func TestEventsMayEachCallBlockingMethod(t *testing.T) {
+	t.Parallel()
 	// The cost of the state exchanges grows with the square of the number of nodes.
 	numExchanges := numRuns(100, 1000)
 	for method, numNodes := range map[string]int{

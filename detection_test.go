@@ -342,6 +342,7 @@ func dropPacketsWhile(drop *atomic.Bool) func(*Config) {
 // for so long that it could consider itself alone. This holds whenever the network recovers:
 // between two pings, or while the node waits for an ack.
 func TestSelfCheckPreventsAccusationsWithUDPBlocked(t *testing.T) {
+	t.Parallel()
 	durations := []time.Duration{8 * time.Second}
 	for at := 700 * time.Millisecond; at < 1900*time.Millisecond; at += 150 * time.Millisecond {
 		durations = append(durations, at)

@@ -460,7 +460,7 @@ func runWithPeersFile(t *testing.T, path string) (after string, lines *logBuffer
 		c := newTestCluster(t)
 		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = path, lines })
 		joinNode(t, c.addNode("n2"), m)
-		time.Sleep(10 * time.Minute)
+		time.Sleep(time.Duration(numRuns(3, 10)) * time.Minute)
 		require.NoError(t, m.Shutdown())
 	})
 	text, _ := os.ReadFile(path)

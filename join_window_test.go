@@ -75,6 +75,7 @@ func (c *testCluster) addSeeds(n, stateSize int) (addrs []string) {
 
 // The link can carry one state within TCPTimeout, but not eight.
 func TestJoinReachesAllSeedsOnSlowLink(t *testing.T) {
+	t.Parallel()
 	for name, run := range map[string]struct {
 		rate, request, response int
 		lostSeconds             float64 // relative to joining one seed at a time

@@ -84,6 +84,7 @@ func TestKeyFileErrorsNameLineAndCause(t *testing.T) {
 // A key in the wrong format gets an error that names the format and does not reveal the key,
 // whether it is in a file, is given to ParseKey, or is given in place of a path.
 func TestKeyFileErrorsNameWrongFormat(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "keys")
 	check := func(text, secret, want string) {
 		t.Helper()

@@ -123,7 +123,8 @@ func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic
 // When sending involves a dial, a machine that goes down is still detected, and no other member is
 // declared dead.
 func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
-	for _, n := range []int{3, 5, 10}[:numRuns(2, 3)] {
+	t.Parallel()
+	for _, n := range []int{3, 5, 10}[:numRuns(1, 3)] {
 		forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
 			c := newTestCluster(t)
 			nodes, traces := c.growRecorded(n, useDialing)
@@ -217,6 +218,7 @@ func TestPingTimeoutStartsAfterSlowSend(t *testing.T) {
 
 // A node that cannot send packets does not suspect any member.
 func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
+	t.Parallel()
 	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
 		c := newTestCluster(t)
 		nodes, traces := c.growRecorded(5, func(cfg *Config) {
@@ -233,6 +235,7 @@ func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
 // Reconnect attempts to a machine that is down continue for a day. Their failure is expected, so it
 // is not logged as an error.
 func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
+	t.Parallel()
 	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
 		c, lines, last := newTestCluster(t), new(logBuffer), "n3"
 		c.grow(3, useDialing, func(cfg *Config) {

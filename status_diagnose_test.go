@@ -193,6 +193,7 @@ func TestStatusPacketLossHeadlineMatchesTransport(t *testing.T) {
 
 // While healthy nodes are restarted one at a time, the verdict on every node stays good.
 func TestStatusStaysGoodDuringRollingRestart(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{2, numRuns(3, 5)} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

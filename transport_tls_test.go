@@ -349,6 +349,7 @@ func TestTLSNameMayDifferFromNodeName(t *testing.T) {
 // A node with a wrong certificate never becomes a member of another node's cluster. Join reports
 // the reason, whichever side calls it.
 func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
+	t.Parallel()
 	for what, test := range map[string]struct {
 		change  func(c *TLSTransportConfig)
 		wrong   func(n *tlsNet, c *TLSTransportConfig)

@@ -515,7 +515,7 @@ func (c *twoClusters) requireSeparate(run ...any) {
 func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{500 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
-		for run := range numRuns(3, 200) {
+		for run := range numRuns(2, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
 				c.reuseAddress("b3", after)
@@ -533,7 +533,7 @@ func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 func TestAddressReuseWithSameNameKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{15 * time.Second, 5 * time.Minute} {
-		for run := range numRuns(3, 200) {
+		for run := range numRuns(2, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
 				c.reuseAddress("x", after)

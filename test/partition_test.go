@@ -426,7 +426,7 @@ func TestPartitionedNodeLearnsOfMissedDeathOrLeave(t *testing.T) {
 		nodes  int
 		cut    time.Duration
 		leaves bool
-	}{{5, 15 * time.Second, false}, {9, 60 * time.Second, true}, {9, 65 * time.Second, true}, {9, 70 * time.Second, true}} {
+	}{{5, 15 * time.Second, false}, {9, 60 * time.Second, true}, {9, 65 * time.Second, true}, {9, 70 * time.Second, true}}[:numRuns(3, 4)] {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.network.SetLatency(time.Millisecond, time.Millisecond)
 			nodes := c.grow(run.nodes)

@@ -145,7 +145,7 @@ func TestRestartAndLeaveDuringIsolationAreLearned(t *testing.T) {
 // It does not bring back the former process, whose address may belong to another host by now.
 func TestRestartDoesNotReviveFormerAddress(t *testing.T) {
 	t.Parallel()
-	for run := range numRuns(4, 20) {
+	for run := range numRuns(2, 20) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, base *cluster) {
 				c := newScenarioCluster(base, 6, scenario{})

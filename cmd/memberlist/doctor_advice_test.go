@@ -88,7 +88,7 @@ const blamesOtherCause = `(?i)restart it|open its port|different name|not named|
 // requireOnlyLossBlamed runs the commands repeatedly against the healthy node a at addr. Whatever
 // they report must name packet loss. It returns the number of runs that reported something.
 func requireOnlyLossBlamed(t *testing.T, env environment, addr string, flags ...string) (numReports int) {
-	for range 15 {
+	for range numRuns(8, 15) {
 		for _, command := range [][]string{{"doctor", "-json"}, {"ping"}, {"members"}} {
 			out, status := runIn(t, env, slices.Concat(command, flags, []string{"a/" + addr})...)
 			require.NotRegexp(t, blamesOtherCause, out)

@@ -152,7 +152,7 @@ func (p *process) await(path string, wanted func(status int, body string) bool) 
 // otherwise returns.
 func (p *process) awaitThat(holds func() bool, otherwise func() string) {
 	p.t.Helper()
-	ticker := time.NewTicker(20 * time.Millisecond)
+	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for deadline := time.Now().Add(waitTimeout); !holds(); <-ticker.C {
 		if time.Now().After(deadline) {

@@ -292,7 +292,7 @@ func TestHandoverPreservesValuesDuringRestart(t *testing.T) {
 		case err := <-ended:
 			require.NoError(t, err)
 			running = false
-		default:
+		case <-time.After(20 * time.Millisecond):
 		}
 	}
 	all(a)
