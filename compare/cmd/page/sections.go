@@ -23,8 +23,8 @@ const (
 	worseTitle = "Worse results"
 	worseText  = "Every recorded row in which this library's median or worst run is more than 10% worse " +
 		"than the reference, however small the absolute difference, and every failed check. The " +
-		"reference is v0.7.0, or Grafana's fork for real dskit. [Costs](costs.md) explains the " +
-		"differences that matter most."
+		"reference is v0.7.0, or Grafana's fork for real dskit. Mixed clusters and the tuned v0.7.0 " +
+		"are not compared here. [Costs](costs.md) explains the differences that matter most."
 )
 
 var libraryColumns = []column{{"hashicorp v0.7.0", "v0.7.0"}, {"This library", "This library"}}
@@ -74,6 +74,7 @@ var sections = []section{
 			{"Round trips of 1.2 s: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
 			{"All survivors stall for up to 1.2 s at a time: time", `^Plain UDP: half .* the others stall.*\| time`},
 			{"5 survivors stall for 16 s at a time: time", `^Plain UDP: half .* 5 others stall.*\| time`},
+			{"5 survivors stall for 16 s at a time: traffic per survivor afterward, bytes/s", `^Plain UDP: half .* 5 others stall.*\| packet and stream traffic`},
 			{"ckit: time", `^ckit: half .*\| time`},
 			{"dskit: time", `^dskit: half .*\| time`},
 			{"dskit: false positives", `^dskit: half .*\| false positives`},
@@ -151,6 +152,8 @@ var sections = []section{
 		file:  "hosts.txt",
 		table: 1,
 		columns: []column{
+			{"Duration, reference, s", "Duration, reference, s"},
+			{"Duration, this library, s", "Duration, this library, s"},
 			{"Time to converge, reference, s", "Time to converge afterward, reference, s"},
 			{"Time to converge, this library, s", "Time to converge afterward, this library, s"},
 			{"False positives, reference", "False positives, reference"},
@@ -233,7 +236,7 @@ var sections = []section{
 		title: "Real faults",
 		text: "24 processes of each library with the LAN preset, each in its own network namespace. " +
 			"Both clusters are subjected to the same faults at the same time, once. The time to " +
-			"converge is measured from the end of the fault.",
+			"converge is measured from the end of the fault, and its limit is 45 s.",
 		file: "kernel.txt",
 		columns: []column{
 			{"False positives, v0.7.0", "False positives, v0.7.0"},
@@ -245,6 +248,7 @@ var sections = []section{
 			{"24 nodes, random faults for 2 min", `^Random faults \| 120 s`},
 			{"24 nodes split in half for 90 s", `^Cluster split in half \| 90 s`},
 			{"1 of 24 nodes isolated for 90 s", `^1 node isolated \| 90 s`},
+			{"8 of 24 nodes are killed in sequence", `^8 nodes killed in sequence`},
 			{"4 of 24 nodes restart at new addresses", `^4 nodes restarted`},
 			{"16 of 24 nodes stall for 40 s", `^16 nodes stalled \| 40 s`},
 			{"4 of 24 nodes lose their network interface for 30 s", `^4 network interfaces`},
@@ -254,7 +258,7 @@ var sections = []section{
 	{
 		title: "CPU time and memory",
 		text: "Benchmarks of single operations. The times are CPU times. They and the allocations are " +
-			"measured for the whole process, and each figure is the median of several rounds.",
+			"measured for the whole process, and each figure is the median of a few short rounds.",
 		file: "performance.txt",
 		columns: []column{
 			{"hashicorp v0.7.0", "v0.7.0"},
@@ -272,6 +276,7 @@ var sections = []section{
 			{"Fill a packet from a queue of 100,000 broadcasts", `^Fill a packet from a queue`},
 			{"`Members` with 10,000 members", `^.Members. with 10,000`},
 			{"`SendBestEffort` of 512 bytes, encrypted", `^.SendBestEffort. of 512 bytes: AES`},
+			{"`SendReliable` of 1 KiB on loopback", `^.SendReliable. of 1 KiB: default`},
 			{"`SendReliable` of 1 MiB on loopback", `^.SendReliable. of 1 MiB: default`},
 			{"User broadcasts among 16 nodes on loopback, per delivery", `^User broadcasts among 16 nodes`},
 			{"Heap for each further member, among 10,000", `^Heap per member: no metadata`},
@@ -324,6 +329,8 @@ var sections = []section{
 			{"Dead message with the highest incarnation: time until all nodes list the member again", `^Dead message with the highest incarnation \|`},
 			{"Member with an unsupported protocol version: time until a new node can join", `^Member with an unsupported protocol version`},
 			{"Packets full of pings with a forged source: traffic to that address, and amplification", `^Packets full of pings`},
+			{"Forged members at the address of a third party: packets to that address in 3 hours", `^Members at the address of a third party`},
+			{"Forged suspects at the address of a third party: packets and connections to that address in 1 min", `^Suspects at the address of a third party`},
 			{"Decompression bomb in a push/pull: peak heap size", `^Decompression bomb in a push/pull`},
 			{"Push/pulls that announce entries but never send them: heap held while the streams are open", `^Push/pulls that announce entries`},
 		},
