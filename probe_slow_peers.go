@@ -258,13 +258,13 @@ func (pp *peerPolicy) isBlockedByTarget(probe *pendingProbe) bool {
 // hasDialCheckAckSince reports whether any member has acked a dial check after t.
 func (pp *peerPolicy) hasDialCheckAckSince(t instant) bool { return pp.dialCheckAckedAt > t }
 
-// failsDialChecksAlone reports whether other members acked dial checks both before and during the
-// current attempt of a probe, while the target has acked nothing. This is the only self-check that
-// can pass while an application's gossip keeps ckit's sender so far behind that every ack is late.
+// onlyTargetFailsDialChecks reports whether other members acked dial checks both before and during
+// the current attempt of a probe, while the target has acked nothing. No other self-check can pass
+// while an application's gossip keeps ckit's sender so far behind that every ack is late.
 //
-// An ack shortly before the probe also counts for the target, because a passed check is not repeated
-// while it is valid.
-func (pp *peerPolicy) failsDialChecksAlone(probe *pendingProbe) bool {
+// An ack shortly before the probe also counts for the target, because a passed check is not
+// repeated while it is valid.
+func (pp *peerPolicy) onlyTargetFailsDialChecks(probe *pendingProbe) bool {
 	return probe.hadDialCheckAck && pp.hasDialCheckAckSince(probe.sentAt) &&
 		probe.startedAt.sub(probe.target.acks.lastAckAt) > pp.cfg.dialCheckInterval()
 }
