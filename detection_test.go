@@ -491,7 +491,7 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 							// peers, which these two callbacks slow down.
 							crashAfter += time.Minute
 						}
-						require.LessOrEqual(t, awaitDetection(t, nodes, crashAfter, 250*time.Millisecond), 2*usual)
+						require.LessOrEqual(t, awaitDetection(t, nodes, crashAfter, 100*time.Millisecond), 2*usual)
 					})
 				})
 			}

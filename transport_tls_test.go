@@ -234,9 +234,10 @@ func TestTLSLogsThroughNodeLogger(t *testing.T) {
 		}
 		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackHost) }).addr()
 		minutes := numRuns(3, 5)
-		for range minutes * 120 {
+		writesPerMinute := numRuns(120, 600)
+		for range minutes * writesPerMinute {
 			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, untrusted)
-			time.Sleep(500 * time.Millisecond)
+			time.Sleep(time.Minute / time.Duration(writesPerMinute))
 		}
 		found := len(lines.containing("[WARN] memberlist: Failed to connect to " + untrusted))
 		require.GreaterOrEqual(t, found, minutes-1)
