@@ -11,7 +11,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"go/types"
 	"io"
 	"log"
 	"log/slog"
@@ -170,10 +169,14 @@ func logRows(t *testing.T) map[string]logRow {
 	rows := make(map[string]logRow)
 	ast.Inspect(parseSource(t, "logging_events.go"), func(n ast.Node) bool {
 		spec, ok := n.(*ast.ValueSpec)
-		if !ok || len(spec.Values) != 1 || !strings.HasPrefix(types.ExprString(spec.Values[0]), "newLogEvent(") {
+		if !ok || len(spec.Values) != 1 {
 			return true
 		}
-		args := spec.Values[0].(*ast.CallExpr).Args
+		call, ok := spec.Values[0].(*ast.CallExpr)
+		if !ok || fmt.Sprint(call.Fun) != "newLogEvent" {
+			return true
+		}
+		args := call.Args
 		var texts []string
 		for _, arg := range args[1:] {
 			text, err := strconv.Unquote(arg.(*ast.BasicLit).Value)

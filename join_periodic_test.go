@@ -307,8 +307,12 @@ func TestSeedsLimitHangingLookups(t *testing.T) {
 		m := c.addNode("n1", withSeeds("127.0.0.1:2"), func(cfg *Config) {
 			cfg.SeedSource = func(context.Context) (entries []string, _ error) {
 				round := numCalls.Add(1)
-				for i := range maxSeedsPerRound {
-					entries = append(entries, fmt.Sprintf("host%d.round%d.example.com", i, round))
+				numEntries := maxSeedsPerRound
+				if round > 2 { // two rounds use up the limit
+					numEntries = numRuns(10, maxSeedsPerRound)
+				}
+				for i := range numEntries {
+					entries = append(entries, fmt.Sprintf("h%d.r%d.test", i, round))
 				}
 				return entries, nil
 			}
@@ -351,7 +355,7 @@ func TestSeedsPerRoundAreBounded(t *testing.T) {
 					entries = entries[:1]
 				}
 				for i := range entries {
-					entries[i] = fmt.Sprintf("host%d.round%d.example.com", i, round)
+					entries[i] = fmt.Sprintf("h%d.r%d.test", i, round)
 				}
 				return entries, nil
 			}

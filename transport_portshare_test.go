@@ -517,7 +517,7 @@ func TestListenerReplaysSniffedBytes(t *testing.T) {
 	var g baseTransport
 	g.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
 	defer g.Shutdown()
-	long := append([]byte{22, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, bytes.Repeat([]byte("x"), 100_000)...)
+	long := append([]byte{22, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, bytes.Repeat([]byte("x"), numRuns(20_000, 100_000))...)
 	for what, test := range map[string]struct {
 		sent []byte
 		node bool

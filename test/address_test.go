@@ -107,9 +107,10 @@ func (c *scenarioCluster) rejoin(m *memberlist.Memberlist) {
 // converged reports whether every node lists every node as a member, at its current address.
 func (c *scenarioCluster) converged() bool {
 	for _, m := range c.nodes {
+		view := m.Snapshot()
 		for _, other := range c.nodes {
 			self := other.LocalNode()
-			s := statusOf(m, self.Name)
+			s := statusIn(view, self.Name)
 			if s == nil || s.Node.State == memberlist.StateDead || s.Node.State == memberlist.StateLeft ||
 				s.Node.Address() != self.Address() {
 				return false

@@ -52,7 +52,7 @@ func TestMain(m *testing.M) {
 	for deadline := time.Now().Add(waitLimit); ; time.Sleep(10 * time.Millisecond) {
 		var stacks strings.Builder
 		_ = pprof.Lookup("goroutine").WriteTo(&stacks, 2)
-		if !strings.Contains(stacks.String(), libraryPath+".") {
+		if !strings.Contains(stacks.String(), "github.com/memberlist/memberlist.") {
 			return
 		}
 		if time.Now().After(deadline) {
@@ -335,9 +335,14 @@ func wrapDialedConns(wrap func(net.Conn) net.Conn) option {
 
 // statusOf returns what m knows about the named node, or nil.
 func statusOf(m *memberlist.Memberlist, name string) *memberlist.NodeStatus {
-	for _, s := range m.Snapshot() {
-		if s.Node.Name == name {
-			return &s
+	return statusIn(m.Snapshot(), name)
+}
+
+// statusIn returns the named node's entry in a snapshot, or nil.
+func statusIn(view []memberlist.NodeStatus, name string) *memberlist.NodeStatus {
+	for i := range view {
+		if view[i].Node.Name == name {
+			return &view[i]
 		}
 	}
 	return nil
@@ -374,9 +379,16 @@ func numSeeingState(nodes []*memberlist.Memberlist, name string, state memberlis
 
 // allSeeAllAlive reports whether each of the nodes sees all of them as alive.
 func allSeeAllAlive(nodes []*memberlist.Memberlist) bool {
-	return !slices.ContainsFunc(localNodeNames(nodes), func(name string) bool {
-		return numSeeingState(nodes, name, memberlist.StateAlive) < len(nodes)
-	})
+	names := localNodeNames(nodes)
+	for _, m := range nodes {
+		view := m.Snapshot()
+		for _, name := range names {
+			if s := statusIn(view, name); s == nil || s.Node.State != memberlist.StateAlive {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // memberNames returns the sorted names of m's members.

@@ -72,10 +72,13 @@ func (c *cluster) start(name string) {
 // nodes with the same view to agree on each owner.
 func (c *cluster) orphans() (keys []string) {
 	c.t.Helper()
+	views := make(map[string]memberlist.View)
+	for name, s := range c.running {
+		views[name], _ = s.currentView()
+	}
 	for i := range 30 {
 		key, by := fmt.Sprint("key", i), make(map[uint64]string)
-		for name, s := range c.running {
-			view, _ := s.currentView()
+		for name, view := range views {
 			to := owner(key, view.Members).Name
 			if c.running[to] == nil {
 				keys = append(keys, name+" "+key+" "+to)

@@ -106,6 +106,9 @@ func (c *cluster) form(n int) *cluster {
 
 // hasContent reports whether every node has exactly the given content.
 func (c *cluster) hasContent(want map[string]string) bool {
+	if slices.ContainsFunc(c.nodes, func(n *node) bool { return n.Len() != len(want) }) {
+		return false // without decoding any value
+	}
 	return !slices.ContainsFunc(c.nodes, func(n *node) bool { return !maps.Equal(want, maps.Collect(n.All())) })
 }
 

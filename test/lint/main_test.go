@@ -80,9 +80,11 @@ var rootPackage = sync.OnceValue(func() *checkedPackage {
 	return typeCheck(files...)
 })
 
-// exportData maps the import path of each dependency of the root package to its compiled form.
-var exportData = sync.OnceValue(func() map[string]string {
-	list := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}", rootDir)
+// exportFiles maps the import paths of the packages and their dependencies to their compiled forms
+// in the build cache. Reading those is much faster than type-checking their source.
+func exportFiles(packages ...string) map[string]string {
+	args := []string{"list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}"}
+	list := exec.Command("go", append(args, packages...)...)
 	list.Stderr = os.Stderr
 	files := make(map[string]string)
 	for line := range strings.Lines(string(must(list.Output()))) {
@@ -90,7 +92,14 @@ var exportData = sync.OnceValue(func() map[string]string {
 		files[path] = file
 	}
 	return files
-})
+}
+
+var rootExportFiles = sync.OnceValue(func() map[string]string { return exportFiles(rootDir) })
+
+// newImporter returns an importer for a result of exportFiles.
+func newImporter(files map[string]string) types.Importer {
+	return importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(files[path]) })
+}
 
 // typeCheck checks a package that imports only dependencies of the root package.
 func typeCheck(files ...*ast.File) *checkedPackage {
@@ -99,8 +108,7 @@ func typeCheck(files ...*ast.File) *checkedPackage {
 		Defs:  make(map[*ast.Ident]types.Object),
 		Uses:  make(map[*ast.Ident]types.Object),
 	}}
-	open := func(path string) (io.ReadCloser, error) { return os.Open(exportData()[path]) }
-	config := types.Config{Importer: importer.ForCompiler(fset, "gc", open)}
+	config := types.Config{Importer: newImporter(rootExportFiles())}
 	p.Package = must(config.Check("p", fset, files, &p.Info))
 	return p
 }
