@@ -62,7 +62,8 @@ func TestTimersSweepRemovesStaleEntries(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t)
 	c.addMembers("b", "c", "d", "e", "f")
-	last := uint32(numRuns(2000, 10_000))
+	c.receiveSuspect("d", 1, "c") // its timer stays first, so only a sweep removes those behind it
+	last := uint32(numRuns(3*minTimersToSweep, 10_000))
 	for incarnation := uint32(2); incarnation < last; incarnation++ {
 		c.receiveSuspect("b", incarnation-1, "c")
 		c.endStep(c.now)

@@ -431,7 +431,8 @@ func TestSeedsIgnoreEmptyEntry(t *testing.T) {
 // the seeds are separate entries, the addresses of one name, or the contents of the peers file.
 func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 	t.Parallel()
-	for _, stale := range []int{50, 200, numRuns(600, 2000)} {
+	// With maxPeers stale seeds, the working one is beyond the usual limit of the peers file.
+	for _, stale := range []int{50, maxPeers, 200, 2000}[:numRuns(2, 4)] {
 		for _, kind := range []string{"entries", "a name", "peers"} {
 			runBubble(t, func(t *testing.T) {
 				c := newTestCluster(t)

@@ -97,6 +97,8 @@ func TestKeyFileErrorsNameWrongFormat(t *testing.T) {
 		require.ErrorIs(t, pathErr, errKeyMaterialAsPath, "%q", text)
 		require.NotContains(t, fmt.Sprint(fileErr, parseErr), secret[:8])
 	}
+	const mostlyPrintable = "#k\x01Tq(w\xffz8$m\x18Rv!" // has just enough bytes that are not text
+	check(mostlyPrintable, mostlyPrintable, "raw bytes")
 	random := rand.NewChaCha8([32]byte{1})
 	for i := range numRuns(12, 60) {
 		raw := make([]byte, 16+8*(i%3))

@@ -162,8 +162,12 @@ func TestRotateKeyKeepsClusterConnected(t *testing.T) {
 				done <- m.RotateKey(t.Context(), newKey, within)
 			}()
 		}
+		startedAt := time.Now()
 		for range 40 {
 			time.Sleep(within / 10)
+			if time.Since(startedAt) < within {
+				require.Equal(t, oldKey, nodes[0].config.Keyring.GetPrimaryKey(), "the last node lacks the new key")
+			}
 			require.True(t, allSeeAllAlive(nodes))
 			require.Zero(t, nodes[0].GetHealthScore())
 		}

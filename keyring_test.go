@@ -63,6 +63,12 @@ func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 		require.Nil(t, key, text)
 		require.ErrorContains(t, err, "give the key itself, not a passphrase or a file path")
 	}
+	// These keys have just enough capital letters and digits to count as random.
+	for _, text := range []string{"qzvkxwjhmtrbnplfdgcsyQ", "/zvkxwjhm7rbnplFdgcsyQ"} {
+		key, err := ParseKey(text)
+		require.NoError(t, err)
+		require.Empty(t, keyWarning(key), text)
+	}
 	random := rand.NewChaCha8([32]byte{}) // fixed seed, so the keys are reproducible
 	for range numRuns(2000, 10_000) {
 		for _, size := range []int{16, 24, 32} {
