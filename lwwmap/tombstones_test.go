@@ -345,7 +345,7 @@ func TestTombstonesSurviveChurn(t *testing.T) {
 		sets     int
 		wantFull bool // the map fills up before all keys have been set
 	}{
-		"more than 65,536":            {func(*Options[string]) {}, 66_000, false},
+		"more than 65,536":            {func(*Options[string]) {}, 70_000, false},
 		"near MaxBytes":               {func(o *Options[string]) { o.MaxBytes = 100_000 }, 5_000, true},
 		"with MaxTombstones":          {func(o *Options[string]) { o.MaxTombstones = 500 }, 2_000, true},
 		"with a shorter TombstoneAge": {func(o *Options[string]) { o.TombstoneAge = testAge }, 100, false},

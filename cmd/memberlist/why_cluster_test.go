@@ -411,10 +411,10 @@ func (trial faultTrial) run(t *testing.T) {
 	}
 	healthy, victim := trial.size-1, 0
 	end := trial.fault(c, trial.numVictims)
-	during := []int{0, 4, 9, 38, 100}
+	during := []int{0, 4, 6, 9, 38, 100} // at 6 s, the first deaths are too recent to explain
 	after := []int{0, 8}
 	if *thorough {
-		during = append(during, 1, 2, 3, 5, 6, 7, 12, 18, 27, 55)
+		during = append(during, 1, 2, 3, 5, 7, 12, 18, 27, 55)
 		after = append(after, 1, 2, 4, 15)
 	}
 	for _, seconds := range during {

@@ -103,7 +103,7 @@ func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 // An operator restarts a member that was declared dead, although its network is at fault.
 func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 	t.Parallel()
-	for _, trial := range savedTrials[:numRuns(3, 4)] {
+	for _, trial := range savedTrials[:4] {
 		for name, how := range map[string]struct {
 			stop       func(*faultyCluster, int)
 			after      time.Duration // since the fault began
@@ -113,6 +113,10 @@ func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 			"closed and started late": {(*faultyCluster).closeNode, 45 * time.Second, true},
 			"killed":                  {(*faultyCluster).killNode, 45 * time.Second, false},
 		} {
+			// A late start hides when the partition ended, which matters on its small side.
+			if trial.name == "minority" && !how.startsLate && !*thorough {
+				continue
+			}
 			t.Run(trial.name+"/"+name, func(t *testing.T) {
 				t.Parallel() // the nodes wait for the disk
 				synctest.Test(t, func(t *testing.T) {
