@@ -547,3 +547,23 @@ func TestListenerReplaysSniffedBytes(t *testing.T) {
 	}
 	require.ErrorIs(t, (&replayedConn{Conn: recordingConn{}}).CloseWrite(), errors.ErrUnsupported)
 }
+
+// A ClientHello may span several records, but a client must not make the transport buffer more than
+// 16 kB of it before the connection is routed.
+func TestListenerSniffsAtMost16kB(t *testing.T) {
+	var g baseTransport
+	g.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
+	defer g.Shutdown()
+	record := append([]byte{22, 3, 1, 0x20, 0}, make([]byte, 0x2000)...)
+	copy(record[5:], []byte{1, 0, 0xff, 0xff}) // the header of a ClientHello of 65,535 bytes
+	sent := bytes.Repeat(record, 5)
+	conn := &memoryConn{unread: sent, maxRead: 1000}
+
+	replay, fromNode, err := g.sniff(conn, []string{tlsProtocol})
+	require.Less(t, len(sent)-len(conn.unread), 16<<10+conn.maxRead)
+	require.NoError(t, err)
+	require.False(t, fromNode)
+	all, err := io.ReadAll(replay)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(sent, all))
+}
