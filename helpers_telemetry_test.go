@@ -16,7 +16,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"regexp"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -216,13 +216,29 @@ func statusJSON(t *testing.T, h http.Handler, query string) statusReport {
 	return report
 }
 
+// reportOf returns the report that statusJSON would decode. It is much cheaper, so it suits tests
+// that poll or have many members.
+func reportOf(t *testing.T, h http.Handler, query string) *statusReport {
+	t.Helper()
+	values, err := url.ParseQuery(strings.TrimPrefix(query, "?"))
+	require.NoError(t, err)
+	parsed, err := parseStatusQuery(values, true)
+	require.NoError(t, err)
+	return h.(*statusHandler).buildReport(parsed)
+}
+
 // statusText fetches the status page and returns its text, without tags and styles.
 func statusText(t *testing.T, h http.Handler, query string) string {
 	t.Helper()
 	w := serveGet(h, query)
 	require.Equal(t, http.StatusOK, w.Code)
-	text := regexp.MustCompile(`(?s)<style>.*</style>|<[^>]*>`).ReplaceAllString(w.Body.String(), " ")
-	return strings.Join(strings.Fields(text), " ")
+	var words []string
+	for element := range strings.SplitSeq(w.Body.String(), "<") {
+		if tag, text, _ := strings.Cut(element, ">"); tag != "style" {
+			words = append(words, strings.Fields(text)...)
+		}
+	}
+	return strings.Join(words, " ")
 }
 
 func verdictOf(t *testing.T, h http.Handler) verdictReport { return statusJSON(t, h, "").Verdict }

@@ -179,6 +179,7 @@ func (n *tlsNet) open(name string, change ...func(*TLSTransportConfig)) *TLSTran
 	n.t.Helper()
 	endpoint := n.NewTransport(name)
 	config := TLSTransportConfig{Name: name, TLS: n.config(name, loopbackHost), Logger: quietLogger()}
+	config.TLS.CurvePreferences = []tls.CurveID{tls.CurveP256} // the cheapest key exchange
 	for _, f := range change {
 		f(&config)
 	}

@@ -504,10 +504,11 @@ func TestBoundsViolationDropsMessage(t *testing.T) {
 func TestMergeOfDuplicateEntriesRetainsNoMemory(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a", "b")
+	n := numRuns(50_000, 200_000)
 	entry, before := stateOf("x", 1, StateAlive), heapSize()
-	c.merger.merge(c.now, remoteState{initiator: true, entries: slices.Repeat([]pushNodeState{entry}, 200_000)})
+	c.merger.merge(c.now, remoteState{initiator: true, entries: slices.Repeat([]pushNodeState{entry}, n)})
 	c.fx.reset()
-	require.Less(t, heapSize()-before, int64(1<<20))
+	require.Less(t, heapSize()-before, int64(5*n), "want less than a pointer for each entry")
 	require.NotNil(t, c.find("x"))
 }
 

@@ -50,7 +50,8 @@ func TestNetTransportBatchReadDrainsSocket(t *testing.T) {
 // A process can have thousands of nodes, so a socket must not hold buffers while it is idle, even
 // after a burst.
 func TestNetTransportIdleSocketsHoldNoBuffers(t *testing.T) {
-	const sockets, many = 100, 3 * mmsgBatchSize
+	const many = 3 * mmsgBatchSize
+	sockets := numRuns(30, 100)
 	heap := func() int {
 		runtime.GC()
 		runtime.GC() // the first collection does not free the contents of pools

@@ -97,14 +97,16 @@ func TestPolicyDefersAccusationAlongWithRelays(t *testing.T) {
 
 // Running nodes on transports that send slowly or block on a dial.
 
-// forEachDialingTransport runs f with several variants of dialingTransport. change installs the
-// transport in a node's configuration. downNode holds the name of the node that does not respond to
-// its dials, or "" for all nodes.
-func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic.Pointer[string], change func(*Config))) {
+// forEachDialingTransport runs f with several variants of dialingTransport, for each of the given
+// values of DisableTcpPings. change installs the transport in a node's configuration. downNode
+// holds the name of the node that does not respond to its dials, or "" for all nodes.
+func forEachDialingTransport(
+	t *testing.T, disableTCPPings []bool, f func(t *testing.T, downNode *atomic.Pointer[string], change func(*Config)),
+) {
 	dialed := &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	failures := []error{dialed, fmt.Errorf("failed to dial: %w", dialed), errors.New("no connection")}
 	for i, dial := range []time.Duration{0, time.Millisecond, 2 * time.Second, 10 * time.Second, 20 * time.Second} {
-		for j, packetsOnly := range []bool{false, true} {
+		for j, packetsOnly := range disableTCPPings {
 			err := failures[(i+j)%len(failures)]
 			t.Run(fmt.Sprintf("%v, DisableTcpPings=%v, %v", dial, packetsOnly, err), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
@@ -125,7 +127,9 @@ func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic
 func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{3, 5, 10}[:numRuns(1, 3)] {
-		forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
+		forEachDialingTransport(t, []bool{false, true}, func(
+			t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config),
+		) {
 			c := newTestCluster(t)
 			nodes, traces := c.growRecorded(n, useDialing)
 			time.Sleep(10 * time.Second)
@@ -219,7 +223,9 @@ func TestPingTimeoutStartsAfterSlowSend(t *testing.T) {
 // A node that cannot send packets does not suspect any member.
 func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
 	t.Parallel()
-	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
+	forEachDialingTransport(t, []bool{false, true}, func(
+		t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config),
+	) {
 		c := newTestCluster(t)
 		nodes, traces := c.growRecorded(5, func(cfg *Config) {
 			if cfg.Name == "n1" {
@@ -236,15 +242,19 @@ func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
 // is not logged as an error.
 func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
 	t.Parallel()
-	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
+	disableTCPPings := []bool{true, false}[:numRuns(1, 2)] // reconnect attempts do not use TCP pings
+	forEachDialingTransport(t, disableTCPPings, func(
+		t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config),
+	) {
 		c, lines, last := newTestCluster(t), new(logBuffer), "n3"
-		c.grow(3, useDialing, func(cfg *Config) {
+		nodes := c.grow(3, useDialing, func(cfg *Config) {
 			if cfg.Name != last {
 				cfg.LogOutput = lines
 			}
 		})
 		downNode.Store(&last)
 		c.network.Partition([]string{last})
+		require.NoError(t, nodes[2].Shutdown())
 		time.Sleep(time.Duration(numRuns(2, 10)) * time.Minute)
 		before := len(lines.containing("[ERR]"))
 		time.Sleep(time.Duration(numRuns(2, 10)) * time.Minute)

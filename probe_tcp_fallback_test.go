@@ -154,7 +154,7 @@ func TestFallbackPingConcurrencyIsBounded(t *testing.T) {
 		})
 		for range 3 {
 			m.engine.step(func(c *core, _ instant) {
-				for i := range 5000 {
+				for i := range numRuns(2*maxFallbackPings, 5000) {
 					n := newNode(fmt.Sprint("n", i), net.IP{10, 0, byte(i >> 8), byte(i)}, 1, nil, testVersions(), StateAlive)
 					c.fx.openStream(streamTask{kind: streamFallbackPing, node: n, timeout: time.Second, quiet: true})
 				}

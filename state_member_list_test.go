@@ -210,10 +210,13 @@ func TestPickRandomIsUniformAndDistinct(t *testing.T) {
 		const rounds = 6000
 		for range rounds {
 			chosen := c.pickRandom(3, func(m *member) bool { return m != c.self })
-			requireLen(t, chosen, min(3, size-1))
+			if len(chosen) != min(3, size-1) {
+				t.Fatalf("picked %d members in a cluster of %d", len(chosen), size)
+			}
 			for i, m := range chosen {
-				require.NotSame(t, c.self, m)
-				require.False(t, slices.Contains(chosen[:i], m))
+				if m == c.self || slices.Contains(chosen[:i], m) {
+					t.Fatalf("picked %s twice, or although it is not eligible", m.node.Name)
+				}
 				counts[m.node.Name]++
 			}
 		}

@@ -208,7 +208,7 @@ func TestStatusStaysGoodDuringRollingRestart(t *testing.T) {
 					for range int(d / interval) {
 						time.Sleep(interval)
 						for name, page := range pages {
-							v := statusJSON(t, page, "").Verdict
+							v := reportOf(t, page, "").Verdict
 							require.Equal(t, "good", v.Level, "%s: %s %v", name, v.Text, v.Reasons)
 						}
 					}
@@ -247,8 +247,10 @@ func TestStatusReportsNameConflict(t *testing.T) {
 		for _, m := range []*Memberlist{nodes[0], duplicate} {
 			h := m.StatusHandler(StatusOptions{})
 			waitUntil(t, time.Minute, "conflict on "+m.config.Name,
-				func() bool { return len(statusJSON(t, h, "").Conflicts) > 0 })
-			v := statusJSON(t, h, "").Verdict
+				func() bool { return len(reportOf(t, h, "").Conflicts) > 0 })
+			report := statusJSON(t, h, "")
+			require.NotEmpty(t, report.Conflicts)
+			v := report.Verdict
 			require.Equal(t, "Two nodes have one name", v.Text)
 			require.Contains(t, v.Reasons[0], "n3 is in use at both ")
 			require.Contains(t, v.Reasons[0], " "+nodes[2].LocalNode().Address())
@@ -315,10 +317,11 @@ func TestStatusDiagnosesBlockedTCPToPeer(t *testing.T) {
 		h, addr := m.StatusHandler(StatusOptions{}), other.LocalNode().Address()
 		require.Equal(t, "Healthy", verdictOf(t, h).Text)
 		transport.to.Store(&addr)
-		waitUntil(t, 2*time.Minute, "a push/pull fails", func() bool { return verdictOf(t, h).Text == "TCP is blocked" })
+		headline := func() string { return reportOf(t, h, "").Verdict.Text }
+		waitUntil(t, 2*time.Minute, "a push/pull fails", func() bool { return headline() == "TCP is blocked" })
 		require.Contains(t, verdictOf(t, h).Reasons[0], "n2 responds over UDP")
 		transport.to.Store(nil)
-		waitUntil(t, 2*time.Minute, "a push/pull succeeds", func() bool { return verdictOf(t, h).Text == "Healthy" })
+		waitUntil(t, 2*time.Minute, "a push/pull succeeds", func() bool { return headline() == "Healthy" })
 	})
 }
 
@@ -337,7 +340,7 @@ func TestStatusDiagnosesBlockedOutboundTCP(t *testing.T) {
 		h := m.StatusHandler(StatusOptions{})
 		transport.to.Store(new(string))
 		waitUntil(t, time.Hour, "push/pulls with both fail", func() bool {
-			reasons := strings.Join(verdictOf(t, h).Reasons, " ")
+			reasons := strings.Join(reportOf(t, h, "").Verdict.Reasons, " ")
 			require.NotContains(t, reasons, "Open its port")
 			return strings.Contains(reasons, "a and b respond over UDP") && strings.Contains(reasons, "this host first")
 		})
@@ -368,7 +371,7 @@ func watchVerdicts(t *testing.T, page http.Handler, d time.Duration) string {
 	var lines strings.Builder
 	for range d / interval {
 		time.Sleep(interval)
-		fmt.Fprintln(&lines, verdictOf(t, page))
+		fmt.Fprintln(&lines, reportOf(t, page, "").Verdict)
 	}
 	return lines.String()
 }
@@ -438,7 +441,7 @@ func TestStatusKeepsReportingUnreachedMemberWithoutNamingCause(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		page, addr := m.StatusHandler(StatusOptions{}), blocked.LocalNode().Address()
 		transport.to.Store(&addr)
-		for verdictOf(t, page).Text != "TCP is blocked" {
+		for reportOf(t, page, "").Verdict.Text != "TCP is blocked" {
 			require.Less(t, time.Since(m.engine.epoch), 3*time.Hour)
 			time.Sleep(10 * time.Second)
 		}
@@ -454,7 +457,9 @@ func TestStatusDoesNotBlameFirewallForOneLostProbe(t *testing.T) {
 		page := c.grow(2)[0].StatusHandler(StatusOptions{})
 		time.Sleep(time.Minute)
 		c.network.SetLoss(1)
-		waitUntil(t, time.Minute, "a probe succeeds only over TCP", func() bool { return verdictOf(t, page).Level != "good" })
+		waitUntil(t, time.Minute, "a probe succeeds only over TCP", func() bool {
+			return reportOf(t, page, "").Verdict.Level != "good"
+		})
 		c.network.SetLoss(0)
 		verdicts := watchVerdicts(t, page, time.Minute)
 		require.Contains(t, verdicts, "Packets do not arrive")
@@ -474,11 +479,14 @@ func TestStatusLabelsBytesOnStreams(t *testing.T) {
 func TestStatusReportsUnwritablePeersFile(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, dir, lines := newTestCluster(t), filepath.Join(t.TempDir(), "dir"), new(logBuffer)
-		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = filepath.Join(dir, "peers"), lines })
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+			cfg.PeersFile = filepath.Join(dir, "peers")
+			cfg.LogOutput = lines
+		})
 		synctest.Wait() // the node may still be writing its first files
 		require.NoError(t, os.RemoveAll(dir))
 		require.NoError(t, os.WriteFile(dir, nil, 0o600))
-		joinNode(t, c.addNode("n2"), m)
+		joinNode(t, c.addNode("n2", noPeriodicTasks), m)
 		h := m.StatusHandler(StatusOptions{})
 		numHours := numRuns(1, 2)
 		time.Sleep(time.Duration(numHours)*time.Hour + 5*time.Minute)
@@ -524,7 +532,7 @@ func TestStatusDoesNotMentionUDPForBlockedTLSConnections(t *testing.T) {
 		var headlines []string
 		for range 12 {
 			time.Sleep(10 * time.Second)
-			verdict := verdictOf(t, page)
+			verdict := reportOf(t, page, "").Verdict
 			require.NotContains(t, fmt.Sprint(verdict), "UDP")
 			headlines = append(headlines, verdict.Text)
 		}
@@ -577,8 +585,8 @@ func TestStatusReportsUnusableKeyFileUntilItIsRepaired(t *testing.T) {
 				ring, err := KeyFile(path)
 				require.NoError(t, err)
 				c := newTestCluster(t)
-				m := c.addNode("a", func(cfg *Config) { cfg.Keyring = ring })
-				joinNode(t, c.addNode("b", func(cfg *Config) { cfg.SecretKey = firstKey }), m)
+				m := c.addNode("a", noPeriodicTasks, func(cfg *Config) { cfg.Keyring = ring })
+				joinNode(t, c.addNode("b", noPeriodicTasks, func(cfg *Config) { cfg.SecretKey = firstKey }), m)
 				h := m.StatusHandler(StatusOptions{})
 
 				require.NoError(t, damage(path))

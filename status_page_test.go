@@ -208,7 +208,7 @@ func TestStatusLinksWorkForAnyNodeName(t *testing.T) {
 				links = append(links, html.UnescapeString(link[1]))
 			}
 			found := slices.ContainsFunc(links, func(link string) bool {
-				report := statusJSON(t, h, link)
+				report := reportOf(t, h, link)
 				return len(report.Members) == 1 && report.Members[0].Name == displayText(name) && len(report.Changes) == 1
 			})
 			require.True(t, found, "%q", name)
@@ -352,8 +352,8 @@ func TestStatusListIsPagedSortedAndSearched(t *testing.T) {
 		page := serveGet(h, "?q=zone&sort=-rtt&state=alive&page=2&refresh=5").Body.String()
 		require.Contains(t, page, `href="?page=1&amp;q=zone&amp;refresh=5&amp;sort=-rtt&amp;state=alive#members"`)
 		for order := range statusOrders {
-			requireLen(t, names("?sort="+order), 121)
-			requireLen(t, names("?sort=-"+order), 121)
+			requireLen(t, reportOf(t, h, "?sort="+order).Members, 121)
+			requireLen(t, reportOf(t, h, "?sort=-"+order).Members, 121)
 		}
 	})
 }
@@ -366,8 +366,8 @@ func TestStatusPageStaysSmallInLargeCluster(t *testing.T) {
 		page := serveGet(h, "").Body
 		require.Less(t, page.Len(), 100_000)
 		require.Equal(t, 51, strings.Count(page.String(), "<tr"))
-		requireLen(t, statusJSON(t, h, "").Members, 2001)
-		requireLen(t, statusJSON(t, h, "?size=9999").Members, maxStatusPageSize)
+		requireLen(t, reportOf(t, h, "").Members, 2001)
+		requireLen(t, reportOf(t, h, "?size=9999").Members, maxStatusPageSize)
 		members := m.Members()
 		m.engine.step(func(c *core, now instant) {
 			for _, n := range members {
@@ -375,7 +375,7 @@ func TestStatusPageStaysSmallInLargeCluster(t *testing.T) {
 			}
 		})
 		require.Less(t, serveGet(h, "").Body.Len(), 100_000)
-		requireLen(t, statusJSON(t, h, "").Lost, 2000)
+		requireLen(t, reportOf(t, h, "").Lost, 2000)
 	})
 }
 

@@ -519,15 +519,16 @@ func TestListenerReplaysSniffedBytes(t *testing.T) {
 	defer g.Shutdown()
 	long := append([]byte{22, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, bytes.Repeat([]byte("x"), numRuns(20_000, 100_000))...)
 	for what, test := range map[string]struct {
-		sent []byte
-		node bool
+		sent          []byte
+		node          bool
+		smallestWrite int
 	}{
-		"node":     {clientHello(tlsProtocol), true},
-		"browser":  {clientHello("h2"), false},
-		"too long": {long, false},
-		"HTTP":     {[]byte("GET / HTTP/1.1\r\n\r\n"), false},
+		"node":     {clientHello(tlsProtocol), true, 1},
+		"browser":  {clientHello("h2"), false, 1},
+		"too long": {long, false, numRuns(50, 1)},
+		"HTTP":     {[]byte("GET / HTTP/1.1\r\n\r\n"), false, 1},
 	} {
-		for _, size := range []int{1, 100, 1 << 20} {
+		for _, size := range []int{test.smallestWrite, 100, 1 << 20} {
 			client, server := net.Pipe()
 			go func() {
 				defer client.Close()

@@ -529,11 +529,12 @@ func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
 		file   string
 		damage func(n *tlsNet, path string) error
 		wrap   func(getTLS) getTLS
+		isLong bool // the first fault outlasts the report of a single warning
 	}{
-		"mismatched key":       {"node.key", otherKey, unwrapped},
-		"missing certificate":  {"node.pem", remove, unwrapped},
-		"incomplete CA":        {"ca.pem", truncate, unwrapped},
-		"cloned configuration": {"node.key", remove, cloning},
+		"mismatched key":       {"node.key", otherKey, unwrapped, true},
+		"missing certificate":  {"node.pem", remove, unwrapped, false},
+		"incomplete CA":        {"ca.pem", truncate, unwrapped, false},
+		"cloned configuration": {"node.key", remove, cloning, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -541,8 +542,8 @@ func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
 				dir := t.TempDir()
 				lines := new(logBuffer)
 				h := n.startNodeWithTLSFiles(dir, lines, test.wrap).StatusHandler(StatusOptions{})
-				reasons := func() []string { return verdictOf(t, h).Reasons }
-				time.Sleep(time.Minute)
+				reasons := func() []string { return reportOf(t, h, "").Verdict.Reasons }
+				time.Sleep(10 * time.Second)
 				before := reasons()
 				path := filepath.Join(dir, test.file)
 				good, err := os.ReadFile(path)
@@ -551,8 +552,8 @@ func TestTLSFilesFaultIsReportedUntilItIsRepaired(t *testing.T) {
 				for numFaults := 1; numFaults <= 2; numFaults++ {
 					synctest.Wait() // Windows cannot remove or replace a file that the node is reading
 					require.NoError(t, test.damage(n, path))
-					if numFaults == 1 || *thorough {
-						time.Sleep(maxWarningAge) // the report must outlast that of a single warning
+					if (test.isLong && numFaults == 1) || *thorough {
+						time.Sleep(maxWarningAge)
 					}
 					time.Sleep(time.Duration(numRuns(1, 5)) * time.Minute)
 					requireLen(t, lines.containing("[WARN] memberlist: The TLS files", test.file), numFaults)

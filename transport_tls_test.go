@@ -218,25 +218,16 @@ func TestTLSLogsThroughNodeLogger(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		lines, trace := new(logBuffer), new(slogRecorder)
-		var nodes []*Memberlist
-		for i := range 3 {
-			cfg := DefaultLANConfig()
-			cfg.Name, cfg.LogOutput = fmt.Sprint("n", i), io.Discard
-			if i == 0 {
-				cfg.LogOutput, cfg.StructuredLogger = lines, slog.New(trace)
-			}
-			cfg.Transport = n.open(cfg.Name, func(c *TLSTransportConfig) { c.Logger = nil })
-			m, err := Create(cfg)
-			require.NoError(t, err)
-			t.Cleanup(func() { _ = m.Shutdown() })
-			nodes = append(nodes, m)
-			joinNode(t, m, nodes[0])
-		}
+		transport := n.open("a", func(c *TLSTransportConfig) { c.Logger = nil })
+		cfg := DefaultLANConfig()
+		cfg.Name, cfg.Transport = "a", transport
+		cfg.LogOutput, cfg.StructuredLogger = lines, slog.New(trace)
+		newTestCluster(t).start(cfg)
 		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackHost) }).addr()
 		minutes := numRuns(3, 5)
 		writesPerMinute := numRuns(120, 600)
 		for range minutes * writesPerMinute {
-			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, untrusted)
+			_, _ = transport.WriteTo([]byte{byte(userMsg)}, untrusted)
 			time.Sleep(time.Minute / time.Duration(writesPerMinute))
 		}
 		found := len(lines.containing("[WARN] memberlist: Failed to connect to " + untrusted))

@@ -297,6 +297,12 @@ type observedMessage struct {
 	UserState *string          `json:"user_state"`
 }
 
+// inVectorCache holds the result of readInVectors, which tests must not modify.
+var inVectorCache struct {
+	sync.Once
+	vectors []inVector
+}
+
 // readInVectors reads the inbound vectors from all files.
 func readInVectors(t *testing.T) []inVector {
 	t.Helper()
@@ -332,7 +338,8 @@ func TestVectorsInboundOnBorrowedBuffers(t *testing.T) {
 }
 
 func checkInVectors(t *testing.T, borrowed bool) {
-	vectors := readInVectors(t)
+	inVectorCache.Do(func() { inVectorCache.vectors = readInVectors(t) })
+	vectors := inVectorCache.vectors
 	requireLen(t, vectors, 233, "all recorded inputs")
 	for _, v := range vectors {
 		if borrowed && v.Kind != "packet" {

@@ -72,12 +72,12 @@ func TestChangesReportsJoinsLeavesAndDeaths(t *testing.T) {
 func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m := c.addNode("m")
-		lines, _ := watchChanges(m, t.Context(), time.Hour)
+		m := c.addNode("m", noPeriodicTasks)
+		lines, _ := watchChanges(m, t.Context(), time.Minute)
 		synctest.Wait()
 		const rounds = 3000
-		m.engine.step(func(core *core, now instant) {
-			for i := range uint32(rounds) {
+		for i := range uint32(rounds) {
+			m.engine.step(func(core *core, now instant) {
 				msg := aliveOf("x", 2*i+1)
 				msg.Meta = fmt.Append(nil, i)
 				core.merger.handleAlive(now, msg)
@@ -85,21 +85,22 @@ func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 				core.suspicions.handleDead(now, &dead{
 					Incarnation: 1, Node: borrow(fmt.Sprint("guest", i)), From: borrow(fmt.Sprint("guest", i)),
 				})
-			}
-		})
+			})
+		}
 		m.events.mu.Lock()
-		require.LessOrEqual(t, len(m.events.mu.subscribers[0].pending), 2*maxUnmergedEvents)
+		numPending := len(m.events.mu.subscribers[0].pending)
 		m.events.mu.Unlock()
+		require.LessOrEqual(t, numPending, maxUnmergedEvents)
 		for change := range m.Changes(t.Context()) {
 			if change.Node.Name == "x" {
 				require.Equal(t, fmt.Sprint(rounds-1), string(change.Node.Meta))
 				break
 			}
 		}
-		time.Sleep(90 * time.Minute)
+		time.Sleep(90 * time.Second)
 		require.Equal(t, []string{"m is alive\n", "x is alive\n"}, lines()[:2])
 		require.NoError(t, m.Shutdown())
-		time.Sleep(time.Hour) // let the consumer finish its sleep
+		time.Sleep(time.Minute) // let the consumer finish its sleep
 	})
 }
 
