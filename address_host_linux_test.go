@@ -47,7 +47,7 @@ func TestAdvertiseSkipsDuplicateAddress(t *testing.T) {
 		require.Eventually(t, func() bool {
 			out, _ := exec.Command("ip", "addr", "show", "dev", "eth0").Output()
 			return strings.Contains(string(out), "dadfailed")
-		}, waitLimit, 20*time.Millisecond)
+		}, waitLimit, 100*time.Millisecond)
 		runIPCommands(t, "addr del fd00:1::5/64 dev eth1")
 		_, err := findAdvertiseAddr()
 		require.ErrorIs(t, err, errNoAdvertiseAddr)
@@ -89,13 +89,10 @@ func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
 			fmt.Fprintf(&commands,
 				"link add a%[1]d type veth peer name b%[1]d\naddr add 172.16.%[1]d.1/16 dev a%[1]d\nlink set a%[1]d up\n", i)
 		}
-		batch := exec.Command("ip", "-batch", "-")
-		batch.Stdin = strings.NewReader(commands.String())
-		out, err := batch.CombinedOutput()
-		require.NoError(t, err, "%s", out)
+		runIPCommands(t, commands.String())
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		_, err = findAdvertiseAddr()
+		_, err := findAdvertiseAddr()
 		runtime.ReadMemStats(&after)
 		require.NoError(t, err)
 		require.Less(t, after.Mallocs-before.Mallocs, uint64(100*pairs))

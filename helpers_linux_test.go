@@ -85,15 +85,16 @@ var missingKernelFeature = regexp.MustCompile("not supported|Unknown device type
 // runIPCommands runs each line of commands as the arguments of ip(8).
 func runIPCommands(t *testing.T, commands string) {
 	t.Helper()
-	for line := range strings.Lines(commands) {
-		if args := strings.Fields(line); len(args) > 0 {
-			out, err := exec.Command("ip", args...).CombinedOutput()
-			if missingKernelFeature.Match(out) {
-				skipIfUnavailable(t, "ip "+strings.TrimSpace(line), errors.New(string(out)))
-			}
-			require.NoError(t, err, "ip %s: %s", line, out)
-		}
+	if commands == "" {
+		return
 	}
+	batch := exec.Command("ip", "-batch", "-")
+	batch.Stdin = strings.NewReader(commands + "\n")
+	out, err := batch.CombinedOutput()
+	if missingKernelFeature.Match(out) {
+		skipIfUnavailable(t, "the ip commands "+commands, errors.New(string(out)))
+	}
+	require.NoError(t, err, "ip commands %s: %s", commands, out)
 }
 
 // startWildcardNode creates a node that binds to all interfaces, so that the library chooses its
