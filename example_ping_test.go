@@ -35,6 +35,8 @@ func ExamplePingDelegate() {
 		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
 		config.LogOutput = io.Discard
 		config.Ping = ping
+		// The example finishes sooner with frequent probes. Applications can keep the defaults.
+		config.ProbeInterval, config.ProbeTimeout = 200*time.Millisecond, 100*time.Millisecond
 		list, err := Create(config)
 		if err != nil {
 			log.Fatal(err)

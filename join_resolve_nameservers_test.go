@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// dnsResponder returns the response to a query, or nil to drop the query.
+// dnsResponder returns the response to a query.
 type dnsResponder func(query *dns.Msg) *dns.Msg
 
 // withoutEDNS returns a responder that rejects queries with an OPT record.
@@ -26,17 +26,6 @@ func withoutEDNS(rcode int, z dnsZone) dnsResponder {
 	return func(query *dns.Msg) *dns.Msg {
 		if query.IsEdns0() != nil {
 			return new(dns.Msg).SetRcode(query, rcode)
-		}
-		return z.respond(query)
-	}
-}
-
-// losingQueries returns a responder that drops its first n queries.
-func losingQueries(n int64, z dnsZone) dnsResponder {
-	var numQueries atomic.Int64
-	return func(query *dns.Msg) *dns.Msg {
-		if numQueries.Add(1) <= n {
-			return nil
 		}
 		return z.respond(query)
 	}
@@ -51,9 +40,7 @@ func serveDNSOverUDP(t *testing.T, respond dnsResponder) string {
 	server := &dns.Server{
 		PacketConn: conn, ReadTimeout: waitLimit, NotifyStartedFunc: func() { close(started) },
 		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
-			if response := respond(query); response != nil {
-				_ = w.WriteMsg(response)
-			}
+			_ = w.WriteMsg(respond(query))
 		}),
 	}
 	done := make(chan error, 1)
@@ -138,9 +125,6 @@ func TestResolverInterpretsResponses(t *testing.T) {
 		{name: "NOTIMP for EDNS", entry: "seed.test", respond: withoutEDNS(dns.RcodeNotImplemented, seed), want: "10.0.0.1:7946"},
 		{name: "FORMERR for everything", entry: "seed.test", respond: failing("FORMERR"), wantErr: "FORMERR"},
 
-		{name: "lost queries", entry: "seed.test", respond: losingQueries(2, seed), options: "timeout:1 attempts:5", want: "10.0.0.1:7946"},
-		{name: "one attempt", entry: "seed.test", respond: losingQueries(1, seed), options: "timeout:1 attempts:1", wantErr: "no response"},
-
 		{name: "IPv4 target", entry: service, respond: srv("8001 10.0.0.7."), want: "10.0.0.7:8001"},
 		{name: "IPv6 target", entry: "dnssrv+" + service, respond: srv("8001 2001:db8::7."), want: "[2001:db8::7]:8001"},
 		{name: "unspecified target", entry: service, respond: srv("8001 0.0.0.0."), wantErr: "no such host"},
@@ -161,7 +145,6 @@ func TestResolverInterpretsResponses(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			t.Parallel()
 			system := &fakeSystemResolver{ips: map[string][]string{test.systemKnows: {"10.9.9.9"}}}
 			if test.systemKnows == "" {
 				system.err = &net.DNSError{Err: "no such host", IsNotFound: true}
@@ -186,6 +169,41 @@ func TestResolverInterpretsResponses(t *testing.T) {
 			require.Contains(t, out.String(), test.wantWarning)
 		})
 	}
+}
+
+// A query that is lost is repeated, as often as the option "attempts" allows.
+func TestResolverRepeatsLostQueries(t *testing.T) {
+	zone := dnsZone{"seed.test. A": {"seed.test. A 10.0.0.1"}}
+	resolve := func(numLost int64, options string) (list []Address, err error) {
+		path := writeResolvConf(t, "192.0.2.1\noptions "+options)
+		synctest.Test(t, func(t *testing.T) {
+			r, _ := testResolver(t, path, &fakeSystemResolver{err: &net.DNSError{Err: "no such host", IsNotFound: true}})
+			var numQueries atomic.Int64
+			r.dial = func(ctx context.Context, network, server string) (net.Conn, error) {
+				if network == "tcp" {
+					return failDial(ctx, network, server)
+				}
+				client, conn := net.Pipe()
+				go func() {
+					query, err := (&dns.Conn{Conn: conn}).ReadMsg()
+					if err == nil && numQueries.Add(1) > numLost {
+						_ = (&dns.Conn{Conn: conn}).WriteMsg(zone.respond(query))
+					}
+				}()
+				return client, nil
+			}
+			list, err = r.resolve(t.Context(), "seed.test", false)
+		})
+		return list, err
+	}
+	list, err := resolve(2, "timeout:1 attempts:5")
+	require.NoError(t, err)
+	require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
+
+	_, err = resolve(1, "timeout:1 attempts:1")
+	require.ErrorContains(t, err, "no response")
+	require.ErrorAs(t, err, new(*UnreachableError))
+	require.False(t, isNotFound(err))
 }
 
 // A server that is slow, is down or ignores TCP costs no more time than necessary.

@@ -695,6 +695,7 @@ func TestResolverPrefixSelectsRecords(t *testing.T) {
 }
 
 func TestJoinAndSeedsAcceptLookupPrefixes(t *testing.T) {
+	t.Parallel() // the first seed round starts after up to a second of real time
 	port := createOnLoopback(t, loopbackConfig("seed")).LocalNode().Port
 	server, _ := startNameServer(t, "127.0.0.1:0", dnsZone{
 		"kv.example.com. SRV": {fmt.Sprintf("kv.example.com. 60 IN SRV 0 0 %d pod.example.com.", port)},
