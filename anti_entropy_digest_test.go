@@ -137,9 +137,9 @@ func TestDigestBucketCountScalesWithView(t *testing.T) {
 		require.Equal(t, 1, numBucketsFor(0, many))
 		require.Equal(t, 1, numBucketsFor(maxSingleBucketMembers, many))
 		for n := maxSingleBucketMembers + 1; n < 20_000; n++ {
-			buckets := numBucketsFor(n, many)
-			require.LessOrEqual(t, 8*buckets, 16*n)
-			require.LessOrEqual(t, buckets, maxDigestBuckets)
+			if buckets := numBucketsFor(n, many); 8*buckets > 16*n || buckets > maxDigestBuckets {
+				t.Fatalf("%d members have %d buckets", n, buckets)
+			}
 		}
 	}
 	require.Equal(t, 128, numBucketsFor(512, false))

@@ -78,7 +78,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)
-					_, apps := growGossipApps(c, n, func() *gossipApp { return app.make(n) }, noPushPull)
+					_, apps := growGossipApps(c, n, func() *gossipApp { return app.make(n) }, noPushPull, rareProbes, noCompression)
 					for i := range numTexts {
 						text := fmt.Sprint("text ", i)
 						if app.equal {
@@ -138,7 +138,7 @@ func TestUserBroadcastsWithoutQueueGetOnePacket(t *testing.T) {
 				queue := newTestQueue(4, 4)
 				var mu sync.Mutex
 				calls, maxLimit := 0, 0
-				nodes := c.grow(4, func(cfg *Config) {
+				nodes := c.grow(4, noCompression, func(cfg *Config) {
 					if cfg.Name == "n1" {
 						cfg.Delegate = &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
 							mu.Lock()
@@ -178,7 +178,7 @@ func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 		const n = 60
 		c := newTestCluster(t)
 		newApp := func() *gossipApp { return &gossipApp{queue: newTestQueue(n, 6), rebroadcasts: true} }
-		_, apps := growGossipApps(c, n, newApp, noPushPull)
+		_, apps := growGossipApps(c, n, newApp, noPushPull, noCompression)
 		for i := range numRuns(2, 10) {
 			g := newApp()
 			g.receivedAt = make(map[string]time.Time)
@@ -588,7 +588,7 @@ func TestUserBroadcastsAreNotSpentOnAcks(t *testing.T) {
 func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return &gossipApp{next: takeFirstText} },
-			noPushPull, useCustomTransport)
+			noPushPull, rareProbes, useCustomTransport)
 		messages := numRuns(200, 300)
 		for i := range messages {
 			apps[0].broadcast(fmt.Sprint(i))
@@ -696,7 +696,7 @@ func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 		c := newTestCluster(t)
 		_, apps := growGossipApps(c, 8, func() *gossipApp {
 			return &gossipApp{queue: newTestQueue(8, 4), rebroadcasts: true}
-		}, noPushPull)
+		}, noPushPull, noCompression)
 		for round := range numRuns(3, 10) {
 			for i := range 300 {
 				apps[round%8].broadcast(fmt.Sprintf("%0200d", 1000*round+i))

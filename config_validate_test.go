@@ -274,7 +274,11 @@ func joinAndDetectFailure(t *testing.T, data []byte) {
 	joined, err := other.Join([]string{"n1/" + m.LocalNode().Address()})
 	require.NoError(t, err)
 	require.Equal(t, 1, joined)
-	time.Sleep(time.Second)
+	runTime := time.Second
+	if interval := m.config.PushPullInterval; interval > 0 { // may be as short as 1 ms
+		runTime = min(runTime, mulDuration(interval, numRuns(50, 1000)))
+	}
+	time.Sleep(runTime)
 	_ = m.UpdateNode(time.Second)
 	_, _ = m.Ping("n2", &MockAddress{addr: "127.0.0.1:2", name: "n2"})
 	require.NoError(t, other.Shutdown())

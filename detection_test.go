@@ -291,10 +291,11 @@ func TestSeedsAreNotContactedWhileMajorityIsAlive(t *testing.T) {
 			cfg.Seeds, cfg.RejoinInterval = []string{seed.transport.addr.String()}, 0
 		})
 		numDials.Store(0)
-		time.Sleep(10 * time.Minute)
+		quietTime := time.Duration(numRuns(3, 10)) * time.Minute
+		time.Sleep(quietTime)
 		require.Zero(t, numDials.Load())
 		require.NoError(t, nodes[2].Shutdown())
-		time.Sleep(10 * time.Minute)
+		time.Sleep(quietTime)
 		require.Equal(t, 2, nodes[0].NumMembers())
 		require.Zero(t, numDials.Load())
 		require.NoError(t, nodes[1].Shutdown())
@@ -458,6 +459,7 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 			return func(cfg *Config) { cfg.Transport = network.open(cfg.Name) }
 		},
 	}
+	var numRows uint64
 	for _, transport := range slices.Sorted(maps.Keys(transports)) {
 		callbacks := allCallbacks
 		if transport != "mock" && !*thorough {
@@ -465,11 +467,13 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 		}
 		for _, callback := range callbacks {
 			for run := range numRuns(1, 2*len(delays)) {
+				numRows++
+				row := numRows // rows differ even if they have the same seed
 				t.Run(fmt.Sprint(transport, "/", callback, "/", run), func(t *testing.T) {
 					inBubble(t, func(t *testing.T) {
 						c := newTestCluster(t)
-						rng := rand.New(rand.NewPCG(c.seed, 0))
-						size, delay := 2+rng.IntN(5), delays[rng.IntN(len(delays))]
+						rng := rand.New(rand.NewPCG(c.seed, row))
+						size, delay := 2+rng.IntN(numRuns(3, 5)), delays[rng.IntN(len(delays))]
 						onlyFirst, noTCPPings := rng.IntN(4) == 0, rng.IntN(3) == 0
 						t.Logf("%d nodes, delay %v, only the first slow: %v, no TCP pings: %v",
 							size, delay, onlyFirst, noTCPPings)
@@ -540,7 +544,10 @@ func TestDetectionIsNotDelayedBySlowAckPayload(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		app := newSlowApplication("AckPayload", 2*time.Second)
 		defer close(app.release)
-		nodes := newTestCluster(t).grow(5, app.install, func(cfg *Config) { cfg.DisableTcpPings = true })
+		nodes := newTestCluster(t).grow(5, app.install, func(cfg *Config) {
+			cfg.DisableTcpPings = true
+			cfg.GossipInterval = 500 * time.Millisecond
+		})
 		app.armed.Store(true)
 		time.Sleep(2 * time.Minute)
 		go nodes[4].Shutdown()
@@ -559,6 +566,7 @@ func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
 		for i := range 3 {
 			cfg := loopbackConfig(fmt.Sprint(callback, i))
 			cfg.Label, cfg.ProbeInterval, cfg.ProbeTimeout = callback, 300*time.Millisecond, 150*time.Millisecond
+			cfg.GossipInterval = 200 * time.Millisecond
 			app.install(cfg)
 			m := createOnLoopback(t, cfg)
 			for _, peer := range nodes {
@@ -575,7 +583,7 @@ func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
 	done := make(chan struct{})
 	for i, nodes := range clusters {
 		go func() {
-			t.Run(allCallbacks[i], func(t *testing.T) { awaitDetection(t, nodes, 500*time.Millisecond, 20*time.Millisecond) })
+			t.Run(allCallbacks[i], func(t *testing.T) { awaitDetection(t, nodes, 500*time.Millisecond, 50*time.Millisecond) })
 			done <- struct{}{}
 		}()
 	}
@@ -591,10 +599,10 @@ func TestLaneLogsBlockedCallbackOncePerNode(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				app, lines := newSlowApplication(callback, forever), new(logBuffer)
 				defer close(app.release)
-				nodes := newTestCluster(t).grow(5, app.install, func(cfg *Config) { cfg.LogOutput = lines })
+				nodes := newTestCluster(t).grow(numRuns(3, 5), app.install, func(cfg *Config) { cfg.LogOutput = lines })
 				app.armed.Store(true)
 				time.Sleep(time.Minute)
-				requireLen(t, lines.containing("has not returned for 10s"), 5)
+				requireLen(t, lines.containing("has not returned for 10s"), len(nodes))
 				require.NoError(t, nodes[0].UpdateNode(time.Second))
 			})
 		})

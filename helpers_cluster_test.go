@@ -398,6 +398,13 @@ func noBackgroundWork(cfg *Config) {
 // noReconnect turns off reconnecting to dead nodes.
 func noReconnect(cfg *Config) { cfg.ReconnectInterval = 0 }
 
+// rareProbes lengthens the probe interval, because probes take most of the CPU time of a test that
+// lets an idle cluster run for long.
+func rareProbes(cfg *Config) { cfg.ProbeInterval = 10 * time.Second }
+
+// noCompression turns off compression, which takes most of the CPU time of sending large messages.
+func noCompression(cfg *Config) { cfg.EnableCompression = false }
+
 // routeByAddress wraps the transport so that it does not receive the names of nodes.
 func routeByAddress(cfg *Config) { cfg.Transport = struct{ Transport }{cfg.Transport} }
 

@@ -364,7 +364,7 @@ func TestPeersFileWritesAreRateLimited(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
 		c := newTestCluster(t)
-		n1 := c.addNode("n1", func(cfg *Config) { cfg.PeersFile = path })
+		n1 := c.addNode("n1", rareProbes, func(cfg *Config) { cfg.PeersFile = path })
 		changes, last := 0, ""
 		for i := range 24 {
 			m := c.addNode(fmt.Sprint("guest", i))
@@ -379,7 +379,7 @@ func TestPeersFileWritesAreRateLimited(t *testing.T) {
 		require.Less(t, changes, 8)
 		require.Greater(t, changes, 2)
 
-		joinNode(t, c.addNode("n2"), n1)
+		joinNode(t, c.addNode("n2", rareProbes), n1)
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, path)), "peers that left should be removed")
 		require.NoError(t, os.Remove(path))

@@ -303,23 +303,24 @@ func TestSeedsAreNotDelayedByHangingLookup(t *testing.T) {
 func TestSeedsLimitHangingLookups(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
+		numFreeSlots := numRuns(20, maxSeedLookups)
 		var numCalls atomic.Int64
 		m := c.addNode("n1", withSeeds("127.0.0.1:2"), func(cfg *Config) {
 			cfg.SeedSource = func(context.Context) (entries []string, _ error) {
 				round := numCalls.Add(1)
-				numEntries := maxSeedsPerRound
-				if round > 2 { // two rounds use up the limit
-					numEntries = numRuns(10, maxSeedsPerRound)
-				}
-				for i := range numEntries {
+				for i := range numFreeSlots / 2 { // two rounds use up the limit
 					entries = append(entries, fmt.Sprintf("h%d.r%d.test", i, round))
 				}
 				return entries, nil
 			}
 		})
 		lookups := useSlowLookups(m, time.Hour)
+		earlier := &seedRound{rejoiner: m.rejoiner} // a round whose lookups hold the other slots
+		for _, name := range nodeNames("earlier", maxSeedLookups-numFreeSlots) {
+			earlier.beginLookup(name)
+		}
 		waitUntil(t, time.Minute, "three rounds have ended", func() bool { return numCalls.Load() > 3 })
-		require.EqualValues(t, maxSeedLookups, lookups.numRunning.Load())
+		require.EqualValues(t, numFreeSlots, lookups.numRunning.Load())
 		c.addNode("late")
 		waitUntil(t, 2*m.config.RejoinInterval, "joined", func() bool { return m.NumMembers() == 2 })
 	})
@@ -484,7 +485,7 @@ func TestSeedsRememberSecondaryMemberAddresses(t *testing.T) {
 			}
 		}
 		for i := range 8 {
-			m := c.addNode(fmt.Sprint("n", i), seeds)
+			m := c.addNode(fmt.Sprint("n", i), seeds, rareProbes)
 			c.addAddress(second(i), m.config.Transport)
 		}
 		waitUntil(t, time.Minute, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
@@ -495,7 +496,7 @@ func TestSeedsRememberSecondaryMemberAddresses(t *testing.T) {
 
 		require.NoError(t, c.nodes[7].Shutdown())
 		rest := c.nodes[:7]
-		waitUntil(t, time.Minute, "the stopped node is dead", func() bool { return rest[0].NumMembers() == 7 })
+		waitUntil(t, 5*time.Minute, "the stopped node is dead", func() bool { return rest[0].NumMembers() == 7 })
 		other := c.addNode("another", noPushPull)
 		c.addAddress(second(7), other.config.Transport)
 		waitUntil(t, 2*rest[0].config.RejoinInterval, "its successor has joined", func() bool { return other.NumMembers() == 8 })
@@ -525,9 +526,9 @@ func TestSeedsFindNewNodeAtVirtualAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		virtual := func(cfg *Config) { cfg.PushPullInterval, cfg.Seeds = 0, []string{"10.0.0.1:7946"} }
-		first := c.addNode("n1", noPushPull)
+		first := c.addNode("n1", noPushPull, rareProbes)
 		c.addAddress("10.0.0.1:7946", first.config.Transport)
-		m := c.addNode("n2", virtual)
+		m := c.addNode("n2", virtual, rareProbes)
 		waitUntil(t, time.Minute, "they know each other", func() bool { return allSeeAllAlive(c.nodes) })
 		time.Sleep(20 * m.config.RejoinInterval)
 		other := c.addNode("n3", noPushPull)
@@ -541,7 +542,7 @@ func TestSeedsFindNewNodeAtVirtualAddress(t *testing.T) {
 func TestSeedsAreNotDelayedByLoadBalancerBackoff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		members := c.grow(4, noPushPull, func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946", "10.0.0.2:7946"} })
+		members := c.grow(4, noPushPull, rareProbes, func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946", "10.0.0.2:7946"} })
 		c.addAddress("10.0.0.1:7946", members[0].config.Transport)
 		for i := range 40 {
 			c.addAddress("10.0.0.2:7946", members[i%4].config.Transport)
@@ -558,7 +559,7 @@ func TestSeedsAreNotDelayedByLoadBalancerBackoff(t *testing.T) {
 func TestSeedsFindNewNodeAtOftenMovedAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		members := c.grow(4, noPushPull, func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946"} })
+		members := c.grow(4, noPushPull, rareProbes, func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946"} })
 		for i := range 12 {
 			c.addAddress("10.0.0.1:7946", members[i%4].config.Transport)
 			time.Sleep(10 * members[0].config.RejoinInterval)
@@ -578,7 +579,7 @@ func TestSeedsBackOffFromLoadBalancer(t *testing.T) {
 			cfg.Seeds, cfg.PushPullInterval, cfg.RejoinInterval = []string{"10.0.0.1:7946"}, 0, time.Second
 		}
 		for i := range 8 {
-			c.addNode(fmt.Sprint("n", i), seed)
+			c.addNode(fmt.Sprint("n", i), seed, rareProbes)
 		}
 		pass := func(d time.Duration) {
 			for i := range int(d / (100 * time.Millisecond)) {

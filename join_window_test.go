@@ -76,11 +76,12 @@ func (c *testCluster) addSeeds(n, stateSize int) (addrs []string) {
 // The link can carry one state within TCPTimeout, but not eight.
 func TestJoinReachesAllSeedsOnSlowLink(t *testing.T) {
 	t.Parallel()
+	large := numRuns(1.5e6, 4e6) // more than joinWindowSize
 	for name, run := range map[string]struct {
 		rate, request, response int
 		lostSeconds             float64 // relative to joining one seed at a time
 	}{
-		"both states are large":       {20e6, 4e6, 4e6, 1},
+		"both states are large":       {5 * large, large, large, 1},
 		"only the request is large":   {5e6, 1e6, 0, 1},
 		"only the response is large":  {5e6, 0, 1e6, 6},
 		"one state takes 9 s":         {1e6, 1.1e6, 0, 1},

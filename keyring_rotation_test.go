@@ -22,13 +22,14 @@ import (
 func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "keys")
+		pause := time.Duration(numRuns(15, 60)) * time.Second // the file is read once per second
 		write := func(keys ...[]byte) {
 			text := ""
 			for _, key := range keys {
 				text += hex.EncodeToString(key) + "\n"
 			}
 			require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-			time.Sleep(time.Minute)
+			time.Sleep(pause)
 		}
 		write(firstKey)
 		logs := new(lockedBuffer)
@@ -56,11 +57,11 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 
 		synctest.Wait() // Windows cannot remove the file while a node is reading it
 		require.NoError(t, os.Remove(path))
-		time.Sleep(time.Minute)
+		time.Sleep(pause)
 		requireKeys(secondKey, firstKey)
 		require.Equal(t, len(nodes), strings.Count(logs.String(), "the keys remain as they were"))
 		require.NoError(t, os.WriteFile(path, []byte("nonsense"), 0o600))
-		time.Sleep(time.Minute)
+		time.Sleep(pause)
 		requireKeys(secondKey, firstKey)
 		require.Equal(t, 2*len(nodes), strings.Count(logs.String(), "the keys remain as they were"))
 		write(secondKey)
@@ -105,7 +106,7 @@ func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 		each := func(step func(*Keyring) error) {
 			for _, m := range nodes {
 				require.NoError(t, step(m.config.Keyring))
-				time.Sleep(time.Minute)
+				time.Sleep(time.Duration(numRuns(20, 60)) * time.Second)
 			}
 			require.True(t, allSeeAllAlive(nodes))
 		}
@@ -242,7 +243,7 @@ func TestRotateKeySupersedesEarlierRotation(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				nodes := newTestCluster(t).grow(3, func(cfg *Config) { cfg.SecretKey = first })
+				nodes := newTestCluster(t).grow(3, rareProbes, func(cfg *Config) { cfg.SecretKey = first })
 				earlier, later := make(chan error, len(nodes)), make(chan error, len(nodes))
 				for _, m := range nodes {
 					go func() { earlier <- m.RotateKey(t.Context(), second, within) }()
@@ -287,7 +288,7 @@ func TestRotateKeyKeepsKeyUsedByOtherPool(t *testing.T) {
 		for _, m := range lanNodes {
 			go func() { done <- m.RotateKey(t.Context(), newKey, time.Minute) }()
 		}
-		for range 20 {
+		for range numRuns(5, 20) {
 			time.Sleep(time.Minute)
 			require.True(t, allSeeAllAlive(lanNodes))
 			require.True(t, allSeeAllAlive(wanNodes))

@@ -476,7 +476,7 @@ func TestLogTruncatesLongValuesOfAnyType(t *testing.T) {
 	t.Parallel()
 	var classic bytes.Buffer
 	l := newLogger(&Config{Logger: log.New(&classic, "", 0)})
-	long := strings.Repeat("\n", 1<<20)
+	long := strings.Repeat("\n", numRuns(16*maxLogLine, 1<<20))
 	values := []any{long, errors.New(long), []byte(long), net.IP(long), textAddress(long)}
 	l.write(newLogEvent(slog.LevelError, "message", "%s|%s|%s|%s|%s", "a", "b", "c", "d", "e"), values...)
 	l.write(newLogEvent(slog.LevelError, "message", "", "a", "b", "c", "d", "e"), values...)

@@ -76,8 +76,11 @@ func (c *census) lockMutexes(v reflect.Value) {
 	}
 	for i := range v.NumField() {
 		f := v.Field(i)
+		if f.Type().PkgPath() != "sync" {
+			continue
+		}
 		l, ok := reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Interface().(tryLocker)
-		if !ok || f.Type().PkgPath() != "sync" {
+		if !ok {
 			continue
 		}
 		if !l.TryLock() {
@@ -191,7 +194,9 @@ func (c *census) countStruct(field string, v reflect.Value) {
 	}
 	c.lockMutexes(v)
 	for i := range typ.NumField() {
-		c.countValue(field+"."+typ.Field(i).Name, v.Field(i))
+		if f := v.Field(i); f.Kind() >= reflect.Array { // the smaller kinds are booleans and numbers
+			c.countValue(field+"."+typ.Field(i).Name, f)
+		}
 	}
 }
 
@@ -269,6 +274,7 @@ func newFloodedNode(t *testing.T) *floodedNode {
 	cfg := DefaultLANConfig()
 	cfg.Name, cfg.LogOutput, cfg.TCPTimeout = "node", io.Discard, 2*time.Second
 	cfg.ReconnectTimeout = 3 * time.Minute
+	cfg.IndirectChecks = 1 // or each probe of a suspect scans the table for more relays
 	cfg.Transport, cfg.Events = f.net, blockingEvents{f}
 	cfg.Delegate = &hookDelegate{msg: func([]byte) { f.wait() }}
 	cfg.Ping = &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { f.wait() }}
