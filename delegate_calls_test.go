@@ -284,9 +284,9 @@ func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 		t.Run(method, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := &callbackFixture{testCluster: newTestCluster(t)}
-				s.other = s.testCluster.addNode("other")
+				s.other = s.testCluster.addNode("other", noCompression)
 				var numEvents atomic.Int32
-				node := s.testCluster.addNode("node", func(cfg *Config) {
+				node := s.testCluster.addNode("node", noCompression, func(cfg *Config) {
 					cfg.Events = &eventRecorder{hook: func(kind string, n *Node) {
 						if n.Name[0] != 'x' || kind != "join" {
 							return

@@ -186,7 +186,7 @@ func TestIndirectProbeUsesResponsiveRelaysInCluster(t *testing.T) {
 func TestProbeDetectsCrashAmongForgedMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		nodes := c.grow(5)
+		nodes := c.grow(5, noCompression)
 		time.Sleep(10 * time.Second) // every member has acked
 		c.forgeMembers(1000)
 		require.NoError(t, nodes[4].Shutdown())
@@ -203,7 +203,7 @@ func TestUserBroadcastSpreadsAmongForgedMembers(t *testing.T) {
 		c := newTestCluster(t)
 		var numReceivers atomic.Int64
 		var broadcasters []*Broadcaster
-		c.grow(5, noPushPull, func(cfg *Config) {
+		c.grow(5, noPushPull, noCompression, func(cfg *Config) {
 			known := cfg.Name == "n1" // n1 is the sender
 			b := &Broadcaster{Receive: func([]byte) (string, bool) {
 				isNew := !known

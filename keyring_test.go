@@ -75,9 +75,9 @@ func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 			key := make([]byte, size)
 			_, _ = random.Read(key)
 			parsed, err := ParseKey(base64.StdEncoding.EncodeToString(key))
-			require.NoError(t, err)
-			require.Equal(t, key, parsed)
-			require.Empty(t, keyWarning(key))
+			if warning := keyWarning(key); err != nil || !bytes.Equal(key, parsed) || warning != "" {
+				t.Fatalf("key %x: got %x, error %v, warning %q", key, parsed, err, warning)
+			}
 		}
 	}
 }
