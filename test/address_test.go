@@ -215,7 +215,7 @@ func TestAddressChangeSurvivesStaleState(t *testing.T) {
 					_, err := stale.Join([]string{other.LocalNode().Address()})
 					require.NoError(t, err)
 				}
-				for range 300 {
+				for range numRuns(175, 300) {
 					time.Sleep(200 * time.Millisecond)
 					for _, m := range c.nodes[1:] {
 						require.Equal(t, restarted.LocalNode().Address(), statusOf(m, "n6").Node.Address())
@@ -248,7 +248,7 @@ func TestAddressChangeWithSwappedAddresses(t *testing.T) {
 				waitUntil(t, 3*time.Second, "the cluster converges", c.converged)
 				t.Log(time.Since(began))
 				c.takeLeaveEvents()
-				time.Sleep(time.Minute)
+				time.Sleep(scenarioTime(35*time.Second, time.Minute))
 				require.True(t, c.converged())
 				require.Empty(t, c.takeLeaveEvents("n1", "n2", "n3", "n4", "n5"))
 			})
@@ -267,7 +267,7 @@ func TestAddressChangeWithRoutingByName(t *testing.T) {
 			restarted := c.startNode("n3")
 			joinNode(t, restarted, c.nodes[0])
 			waitUntil(t, 3*time.Second, "the cluster converges", c.converged)
-			time.Sleep(time.Minute)
+			time.Sleep(scenarioTime(35*time.Second, time.Minute))
 			require.True(t, c.converged())
 			require.Empty(t, c.lines.containing("[ERR]"))
 		})
@@ -357,8 +357,9 @@ func TestNameConflictThatHasEndedDoesNotFailShortLeave(t *testing.T) {
 // If a second node with a member's name leaves, no application is notified that the member has left
 // or changed. The member's own leave is still accepted promptly.
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
+	longLifetime := scenarioTime(90*time.Second, 5*time.Minute)
 	for _, size := range []int{3, 10, 30}[:numRuns(2, 3)] {
-		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
+		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, longLifetime} {
 			if size > 3 && lifetime != 3*time.Second && !*thorough {
 				continue
 			}
@@ -516,7 +517,7 @@ func (c *twoClusters) requireSeparate(run ...any) {
 func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{500 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
-		for run := range numRuns(2, 200) {
+		for run := range numRuns(1, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
 				c.reuseAddress("b3", after)
@@ -534,7 +535,7 @@ func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 func TestAddressReuseWithSameNameKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{15 * time.Second, 5 * time.Minute} {
-		for run := range numRuns(2, 200) {
+		for run := range numRuns(1, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
 				c.reuseAddress("x", after)

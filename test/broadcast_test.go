@@ -83,7 +83,7 @@ func TestGossipSingleTransmitFollowsRing(t *testing.T) {
 			cfg.RetransmitMult, cfg.ProbeInterval = 1, 0
 			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
 		})
-		updates := numRuns(40, 100)
+		updates := numRuns(20, 100)
 		reached := 0
 		for range updates {
 			require.NoError(t, nodes[0].UpdateNode(time.Second))

@@ -258,7 +258,7 @@ func TestFallbackPingDetectsCrashWithPacketsBlocked(t *testing.T) {
 						waitUntil(t, 40*time.Second, "n5 is dead", func() bool { return seesState(m, "n5", memberlist.StateDead) })
 					}
 					require.Less(t, time.Since(died), 34*time.Second)
-					time.Sleep(time.Duration(numRuns(40, 120)) * time.Second)
+					time.Sleep(scenarioTime(10*time.Second, 2*time.Minute))
 					require.True(t, allSeeAllAlive(nodes[:4]))
 					for _, r := range recorders {
 						require.Zero(t, r.countTransitions(memberlist.StateSuspect, localNodeNames(nodes[:4])...))
@@ -386,7 +386,7 @@ func TestProbeDetectsCrashWithHighLatency(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				c.network.SetLatency(oneWay, 0)
 				nodes := c.grow(8, func(cfg *memberlist.Config) { cfg.ProbeTimeout = 100 * time.Millisecond })
-				time.Sleep(time.Minute)
+				time.Sleep(scenarioTime(30*time.Second, time.Minute))
 				require.NoError(t, nodes[7].Shutdown())
 				waitUntil(t, 20*time.Second, "every peer removes n8", func() bool {
 					return !slices.ContainsFunc(nodes[:7], func(m *memberlist.Memberlist) bool { return m.NumMembers() != 7 })
@@ -470,7 +470,7 @@ func TestIndirectProbeBridgesPartialPartition(t *testing.T) {
 				for _, cut := range cuts {
 					c.network.Cut(cut[0], cut[1])
 				}
-				time.Sleep(time.Minute)
+				time.Sleep(scenarioTime(30*time.Second, time.Minute))
 				for _, m := range nodes {
 					require.Zero(t, traces[m.LocalNode().Name].countTransitions(memberlist.StateDead, localNodeNames(nodes)...))
 				}

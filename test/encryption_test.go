@@ -57,18 +57,22 @@ func TestEncryptionRolloutKeepsClusterConnected(t *testing.T) {
 }
 
 // rollOut performs a rolling restart of a cluster for each step, and checks that every node keeps
-// listing all members.
+// listing all members, and that packets still pass in both directions.
 func rollOut(t *testing.T, first func(*memberlist.Config), steps []func(*memberlist.Config)) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		c.grow(4, first)
 		for _, step := range steps {
 			for i := range c.nodes {
 				joinNode(t, c.restart(i, step), c.nodes[(i+1)%len(c.nodes)])
-				for range 40 {
+				for range numRuns(3, 40) {
 					time.Sleep(time.Second)
 					for _, m := range c.nodes {
 						require.Equal(t, len(c.nodes), m.NumMembers())
 					}
+				}
+				for _, peer := range c.nodes[i].Members() {
+					_, err := c.nodes[i].Ping(peer.Name, udpAddr(peer))
+					require.NoError(t, err)
 				}
 			}
 		}

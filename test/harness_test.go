@@ -42,6 +42,14 @@ func numRuns(few, many int) int {
 	return few
 }
 
+// scenarioTime returns how long a phase of a scenario lasts: short by default, long with -thorough.
+func scenarioTime(short, long time.Duration) time.Duration {
+	if *thorough {
+		return long
+	}
+	return short
+}
+
 // TestMain fails if a goroutine of the library outlives the tests.
 func TestMain(m *testing.M) {
 	_, _ = net.LookupHost("localhost") // the first lookup creates a channel that no bubble may own

@@ -68,7 +68,7 @@ func TestHandoverSendsAsManyCopiesAsQueue(t *testing.T) {
 				time.Sleep(10 * time.Millisecond) // the next gossip round must not take the messages
 				queueNumbered(queue, test.numMessages, 100)
 				require.NoError(t, m.Close())
-				time.Sleep(time.Minute)
+				time.Sleep(scenarioTime(15*time.Second, time.Minute))
 				require.EqualValues(t, test.numCopies*test.numMessages, numReceived.Load())
 			})
 		})
@@ -88,14 +88,14 @@ func TestHandoverSendsSingleCopyDespiteFailedMembers(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 		msgs := queueNumbered(queue, 10, 100)
 		require.NoError(t, nodes[8].Leave(time.Minute))
-		time.Sleep(time.Minute)
+		time.Sleep(scenarioTime(5*time.Second, time.Minute))
 		require.EqualValues(t, len(msgs), numReceived.Load())
 	})
 }
 
 // Fewer than half of the hosts are lost, and the node must find that out within the timeout of Close.
 func TestHandoverOfSingleCopyToleratesLostHostsWhenClusterStops(t *testing.T) {
-	for numRounds := range 8 { // each delay begins the round-robin order at other members
+	for numRounds := range numRuns(4, 8) { // each delay begins the round-robin order at other members
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.grow(11, grafanaProbeTiming, new(messageSet).record)
 			delegate, queue := queueWithCopies(1)

@@ -119,7 +119,7 @@ func TestHandoverReachesSlowReceiverBeforeLeaveEvent(t *testing.T) {
 		delegate, queue := copyingQueue(2)
 		m := c.grow(1, delegate, faults.apply, noCompression)[1]
 		block()
-		msgs := queueNumbered(queue, 600, 800)
+		msgs := queueNumbered(queue, numRuns(200, 600), 800)
 		require.NoError(t, m.Leave(time.Minute))
 		require.NoError(t, m.Shutdown())
 		time.Sleep(time.Second)
@@ -403,6 +403,49 @@ func TestHandoverIsRepeatedIfRecipientLeaves(t *testing.T) {
 	})
 }
 
+// The only selected member declines, because it is busy with a handover of its own.
+func TestHandoverReplacesSelectedMemberThatDeclines(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		otherDelegate, otherQueue := copyingQueue(3)
+		other := c.grow(1, otherDelegate)[0]
+		c.grow(1, received.recordSlowly(time.Second))
+		delegate, queue := copyingQueue(3)
+		m := c.grow(1, delegate, func(cfg *memberlist.Config) { cfg.NodeSelection = firstByName{} })[2]
+		otherQueue([]byte("goodbye"))
+		go other.Close()
+		msgs := queueNumbered(queue, 1, 100)
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+// Only the last member that gets the message can ack it. Leave has time to reach that member only if
+// it contacts more and more members concurrently.
+func TestHandoverWidensSearchAfterFailures(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		const numPeers = 15
+		var received messageSet
+		var numReached atomic.Int32
+		var faults linkFaults
+		c.grow(numPeers, func(cfg *memberlist.Config) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) {
+				if numReached.Add(1) < numPeers {
+					time.Sleep(10 * time.Minute)
+				}
+				received.add(msg)
+			}}
+		})
+		delegate, queue := queueWithCopies(3)
+		m := c.grow(1, delegate, faults.apply)[numPeers]
+		faults.dropStreams.Store(true)
+		time.Sleep(10 * time.Millisecond) // the next gossip round must not take the message
+		msgs := queueNumbered(queue, 1, 100)
+		require.NoError(t, m.Leave(2*time.Second))
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
 // A member without a Delegate does not suggest that the unresponsive members have left.
 func TestHandoverOutlastsOutageDespiteMemberWithoutDelegate(t *testing.T) {
 	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
@@ -607,6 +650,7 @@ func TestHandoverOfEndlessMessagesIsBounded(t *testing.T) {
 			require.NoError(t, m.Close())
 			require.Less(t, numBytes.Load(), int64(2<<20))
 			require.Len(t, lines.containing("GetBroadcasts has not run empty"), 1)
+			require.False(t, m.HandedOver())
 		})
 	}
 }
@@ -616,11 +660,11 @@ func TestHandoverOfEndlessMessagesIsPrompt(t *testing.T) {
 		getDelay, notifyDelay time.Duration
 		maxMessages           int
 	}{
-		{0, 2 * time.Millisecond, 150},
 		{0, 20 * time.Millisecond, 150},
 		{5 * time.Millisecond, 0, 210},                       // all that are taken in a second
 		{200 * time.Microsecond, 2 * time.Millisecond, 1000}, // 128 KiB
-	} {
+		{0, 2 * time.Millisecond, 150},
+	}[:numRuns(3, 4)] {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			var received messageSet
 			var numCalls atomic.Int64
@@ -635,7 +679,7 @@ func TestHandoverOfEndlessMessagesIsPrompt(t *testing.T) {
 			time.Sleep(600 * time.Millisecond)
 			require.Equal(t, 2, peer.NumMembers(), "the leave was announced late")
 			require.NoError(t, <-closed)
-			time.Sleep(time.Minute)
+			time.Sleep(scenarioTime(10*time.Second, time.Minute))
 			require.Less(t, received.len()-numBefore, test.maxMessages)
 		})
 	}

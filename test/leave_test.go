@@ -500,8 +500,8 @@ func TestLeaveOfManyNodesReachesRemainingMembers(t *testing.T) {
 func TestLeaveFallsBackToStreams(t *testing.T) {
 	t.Parallel()
 	for blockedFor, limit := range map[time.Duration]time.Duration{
-		time.Minute: 250 * time.Millisecond,
-		0:           750 * time.Millisecond,
+		scenarioTime(20*time.Second, time.Minute): 250 * time.Millisecond,
+		0: 750 * time.Millisecond,
 	} {
 		for _, n := range []int{2, 5} {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {

@@ -57,7 +57,8 @@ func TestLeaveFailsPromptlyIfMembersDieWithoutAck(t *testing.T) {
 
 // The timeouts lie around the moment at which the peer is declared dead.
 func TestLeaveFailsInOutageWithAnyTimeout(t *testing.T) {
-	for timeout := 4 * time.Second; timeout < 8*time.Second; timeout += 150 * time.Millisecond {
+	step := time.Duration(numRuns(450, 150)) * time.Millisecond
+	for timeout := 4 * time.Second; timeout < 8*time.Second; timeout += step {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			m := c.grow(2, withState)[0]
 			c.network.Partition([]string{"n1"})
@@ -338,6 +339,7 @@ func TestHandedOverIsFalseIfBroadcastsNeverRunEmpty(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var numMessages atomic.Int64
 		endless := &hookDelegate{broadcasts: func(int, int) [][]byte {
+			time.Sleep(5 * time.Millisecond) // the time ends the collection after a few hundred calls
 			return [][]byte{fmt.Append(nil, "message ", numMessages.Add(1))}
 		}}
 		c.grow(1, new(messageSet).record)

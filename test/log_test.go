@@ -55,7 +55,8 @@ func TestLogSummarizesMassChanges(t *testing.T) {
 		for _, m := range nodes[20:] {
 			require.NoError(t, m.Shutdown())
 		}
-		time.Sleep(time.Duration(numRuns(2, 5)) * time.Minute)
+		waitUntil(t, 2*time.Minute, "n0 has removed the dead nodes", func() bool { return first.NumMembers() == 21 })
+		time.Sleep(scenarioTime(2*time.Second, 5*time.Minute))
 		require.Equal(t, 21, first.NumMembers())
 		require.LessOrEqual(t, len(lines.containing("[INFO]")), 15)
 	})

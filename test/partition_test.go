@@ -34,7 +34,7 @@ func numReconnecting(nodes []*memberlist.Memberlist, name string) (n int) {
 // When one node forgets the member, all nodes do, whether or not it is still in their member
 // tables.
 func TestForgetSpreadsToAllNodes(t *testing.T) {
-	for _, after := range []time.Duration{20 * time.Second, 5 * time.Minute} {
+	for _, after := range []time.Duration{20 * time.Second, scenarioTime(2*time.Minute, 5*time.Minute)} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			nodes := c.grow(5)
 			time.Sleep(time.Minute) // until every node has acked every other
@@ -71,7 +71,7 @@ func TestForgetReachesNodeAfterIsolation(t *testing.T) {
 		require.NoError(t, nodes[0].Forget(t.Context(), "n6"))
 		require.NoError(t, nodes[4].Leave(time.Second))
 		require.NoError(t, nodes[4].Shutdown())
-		time.Sleep(5 * time.Minute)
+		time.Sleep(scenarioTime(2*time.Minute, 5*time.Minute))
 		c.network.Heal()
 		waitUntil(t, time.Minute, "no node is lost", func() bool {
 			return nodes[3].NumMembers() == 4 && numReconnecting(nodes[:4], "n5")+numReconnecting(nodes[:4], "n6") == 0
@@ -224,8 +224,14 @@ func checkHealing(t *testing.T, size int, duration time.Duration) {
 // 3/50 of its duration.
 func TestPartitionRightAfterJoinHeals(t *testing.T) {
 	t.Parallel()
-	for duration, limit := range map[time.Duration]time.Duration{time.Minute: 10 * time.Second, time.Hour: 4 * time.Minute} {
-		for run := range numRuns(2, 200) {
+	for _, test := range []struct {
+		duration, limit time.Duration
+		numRuns         int
+	}{
+		{time.Minute, 10 * time.Second, numRuns(2, 200)},
+		{time.Hour, 4 * time.Minute, numRuns(1, 200)},
+	} {
+		for run := range test.numRuns {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {
 				c.network.SetLatency(time.Millisecond, time.Millisecond)
 				size := 2 + run%4
@@ -236,9 +242,9 @@ func TestPartitionRightAfterJoinHeals(t *testing.T) {
 					}
 				}
 				c.network.Partition(localNodeNames(c.nodes)[:size/2])
-				time.Sleep(duration)
+				time.Sleep(test.duration)
 				c.network.Heal()
-				waitUntil(t, limit, "the cluster heals", func() bool { return allSeeAllAlive(c.nodes) })
+				waitUntil(t, test.limit, "the cluster heals", func() bool { return allSeeAllAlive(c.nodes) })
 			})
 		}
 	}
@@ -275,7 +281,8 @@ func TestReconnectIsPromptAfterLongPartition(t *testing.T) {
 // reconnect attempts, so the isolated node is found when it returns. It does not bring back the
 // members that left in the meantime, although it is unaware that they did.
 func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
-	for cut, pause := range map[time.Duration]time.Duration{15 * time.Second: time.Second, 10 * time.Minute: 20 * time.Second} {
+	longCut := scenarioTime(3*time.Minute, 10*time.Minute)
+	for cut, pause := range map[time.Duration]time.Duration{15 * time.Second: time.Second, longCut: 20 * time.Second} {
 		t.Run(cut.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				events := new(eventRecorder)
@@ -332,7 +339,7 @@ func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 			nodes = nodes[:6]
 			time.Sleep(10 * time.Second)
 			c.network.Partition([]string{"n1", "n2", "n3"})
-			time.Sleep(3 * time.Minute)
+			time.Sleep(scenarioTime(100*time.Second, 3*time.Minute))
 			require.Equal(t, []string{"n1", "n2", "n3"}, memberNames(nodes[0]))
 			require.Nil(t, statusOf(nodes[0], "n4"), "the other side has been reaped")
 			for _, r := range recorders {
@@ -343,12 +350,12 @@ func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 			}
 			c.network.Heal()
 			if off {
-				time.Sleep(2 * time.Minute)
+				time.Sleep(scenarioTime(time.Minute, 2*time.Minute))
 				require.Equal(t, 3, nodes[0].NumMembers())
 				return
 			}
 			waitUntil(t, 45*time.Second, "the cluster heals", func() bool { return allSeeAllAlive(nodes) })
-			time.Sleep(time.Minute)
+			time.Sleep(scenarioTime(35*time.Second, time.Minute))
 			for _, m := range nodes {
 				require.Equal(t, localNodeNames(nodes), memberNames(m))
 				require.Zero(t, recorders[m.LocalNode().Name].countTransitions(memberlist.StateDead, localNodeNames(nodes)...))
@@ -482,7 +489,7 @@ func TestJoinAfterReapingWithPacketsBlocked(t *testing.T) {
 		on.Store(true)
 		a, x := c.addNode("a", dropPackets(&on)), c.addNode("x", dropPackets(&on))
 		joinNode(t, x, a)
-		time.Sleep(time.Minute)
+		time.Sleep(scenarioTime(15*time.Second, time.Minute))
 		require.NoError(t, x.Leave(5*time.Second))
 		require.NoError(t, x.Shutdown())
 		time.Sleep(5 * time.Minute)

@@ -89,7 +89,7 @@ func TestRestartOfNodesThatMeetEachOtherFirst(t *testing.T) {
 					}
 					joinNode(t, c.byName["n6"], c.nodes[0])
 					waitUntil(t, 10*time.Second, "the cluster converges", c.converged)
-					time.Sleep(time.Minute)
+					time.Sleep(scenarioTime(35*time.Second, time.Minute))
 					for _, name := range names {
 						require.Empty(t, c.changesAt(c.byName[name], memberlist.StateDead, memberlist.StateLeft), name)
 					}
@@ -103,7 +103,7 @@ func TestRestartOfNodesThatMeetEachOtherFirst(t *testing.T) {
 // node that returns. By then, that node has the refutations of the other new processes.
 func TestRestartOutrunsLeavesThatSeedStillGossips(t *testing.T) {
 	t.Parallel()
-	for run := range 24 {
+	for run := range numRuns(12, 24) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, base *cluster) {
 				c := newScenarioCluster(base, 3, scenario{})
@@ -197,7 +197,7 @@ func TestRestartAtNewAddressHasHigherIncarnation(t *testing.T) {
 				restarted := c.startNode("n5")
 				tc.join(c, restarted)
 				waitUntil(t, 4*time.Second, "the cluster converges", c.converged)
-				time.Sleep(time.Minute)
+				time.Sleep(scenarioTime(10*time.Second, time.Minute))
 				for _, peer := range localNodeNames(c.nodes[:4]) {
 					changes := c.recorders[peer].changesTo("n5", memberlist.StateAlive)
 					moved := changes[len(changes)-1]
@@ -321,7 +321,7 @@ func TestRestartOfAllNodesIsRepairedByRejoining(t *testing.T) {
 					joinNode(t, c.nodes[i], c.nodes[seed])
 				}
 				c.network.Heal()
-				time.Sleep(3 * time.Minute)
+				time.Sleep(scenarioTime(90*time.Second, 3*time.Minute))
 				require.Equal(t, names[:3], memberNames(c.nodes[0]))
 				require.Equal(t, names[3:], memberNames(c.nodes[3]))
 
@@ -341,7 +341,8 @@ func TestRestartOfAllNodesIsRepairedByRejoining(t *testing.T) {
 // They find each other before they find the rest.
 func TestRestartAtNewAddressSurvivesDeathOfPredecessor(t *testing.T) {
 	t.Parallel()
-	for downtime := 4 * time.Second; downtime < 8*time.Second; downtime += 100 * time.Millisecond {
+	step := time.Duration(numRuns(300, 100)) * time.Millisecond
+	for downtime := 4 * time.Second; downtime < 8*time.Second; downtime += step {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.network.SetLatency(time.Millisecond, 0)
 			nodes := c.grow(5)

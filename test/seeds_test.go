@@ -40,7 +40,7 @@ func TestPeersFileReunitesNodesWithRotatedAddresses(t *testing.T) {
 						joinNode(t, m, c.nodes[0])
 					}
 				}
-				time.Sleep(2 * time.Minute)
+				time.Sleep(scenarioTime(20*time.Second, 2*time.Minute))
 				for _, m := range c.nodes {
 					require.NoError(t, m.Shutdown())
 				}
@@ -85,9 +85,9 @@ func TestPeersFileKeepsZoneOfLinkLocalAddress(t *testing.T) {
 func TestSeedSourceIsRetriedAfterFailure(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logBuffer)
-		other := c.addNode("n1")
+		other := c.addNode("n1", noPeriodicTasks)
 		var numCalls atomic.Int64
-		m := c.addNode("n2", func(cfg *memberlist.Config) {
+		m := c.addNode("n2", noPeriodicTasks, func(cfg *memberlist.Config) {
 			cfg.LogOutput = lines
 			cfg.Seeds = []string{"127.0.0.1:no port"}
 			cfg.SeedSource = func(ctx context.Context) ([]string, error) {
@@ -128,8 +128,8 @@ func TestSeedsWarnOfKeyOrLabelMismatch(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				lines := new(logBuffer)
-				seeds := addresses(c.addNode("n1", change))
-				c.addNode("n2", func(cfg *memberlist.Config) { cfg.Seeds, cfg.LogOutput = seeds, lines })
+				seeds := addresses(c.addNode("n1", grafanaProbeTiming, change))
+				c.addNode("n2", grafanaProbeTiming, func(cfg *memberlist.Config) { cfg.Seeds, cfg.LogOutput = seeds, lines })
 				time.Sleep(30 * time.Minute)
 				require.Len(t, lines.containing("[WARN] memberlist: seed "+seeds[0]+" answers, but cannot be joined: "), 1)
 			})
@@ -174,17 +174,17 @@ func TestSeedSourceIsCalledOnlyWhenNeeded(t *testing.T) {
 		source := func(cfg *memberlist.Config) {
 			cfg.SeedSource = func(context.Context) ([]string, error) { numCalls.Add(1); return nil, nil }
 		}
-		alone := c.addNode("n1", source, func(cfg *memberlist.Config) { cfg.RejoinInterval = 0 })
+		alone := c.addNode("n1", grafanaProbeTiming, source, func(cfg *memberlist.Config) { cfg.RejoinInterval = 0 })
 		time.Sleep(5 * time.Minute)
 		require.InDelta(t, 15, numCalls.Load(), 2, "calls while the node is alone")
-		joinNode(t, c.addNode("n2"), alone)
+		joinNode(t, c.addNode("n2", grafanaProbeTiming), alone)
 		time.Sleep(time.Minute)
 		numCalls.Store(0)
 		time.Sleep(5 * time.Minute)
 		require.Zero(t, numCalls.Load())
 		require.NoError(t, alone.Shutdown())
 
-		m := c.addNode("n3", source)
+		m := c.addNode("n3", grafanaProbeTiming, source)
 		joinNode(t, m, c.nodes[1])
 		time.Sleep(5 * time.Minute)
 		require.InDelta(t, 10, numCalls.Load(), 2)

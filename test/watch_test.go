@@ -87,7 +87,7 @@ func TestViewsCoalesceManyChanges(t *testing.T) {
 		for _, m := range nodes[16:] {
 			require.NoError(t, m.Shutdown())
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(scenarioTime(30*time.Second, time.Minute))
 		for i := range 4 {
 			joinNode(t, c.addNode(fmt.Sprintf("new%d", i)), nodes[0])
 		}
