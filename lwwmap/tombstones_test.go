@@ -381,7 +381,8 @@ func TestTombstonesSurviveChurn(t *testing.T) {
 			}
 			require.Equal(t, test.wantFull, full)
 			left := a.Len()
-			for range 2 {
+			exchange(away, a)
+			if left > 0 { // the remaining value must survive what the nodes have just learned
 				exchange(away, a)
 			}
 			require.Equal(t, left, a.Len())

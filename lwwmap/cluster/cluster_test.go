@@ -22,6 +22,10 @@ import (
 
 var seedFlag = flag.Uint64("seed", 1, "random seed; 0 picks a new one")
 
+// encodeRaw and decodeRaw replace the default encoding, JSON, which is slow for large values.
+func encodeRaw(value string) ([]byte, error)   { return []byte(value), nil }
+func decodeRaw(encoded []byte) (string, error) { return string(encoded), nil }
+
 // node is a cluster member and its replica of the map.
 type node struct {
 	*lwwmap.Map[string]
@@ -63,7 +67,9 @@ func (c *cluster) create(name string, transport memberlist.Transport) *node {
 	config.Transport = transport
 	config.LogOutput = io.Discard
 	b := new(memberlist.Broadcaster)
-	m := lwwmap.New(lwwmap.Options[string]{Node: name, Spread: b.Broadcast, TombstoneAge: 20 * time.Minute})
+	m := lwwmap.New(lwwmap.Options[string]{
+		Node: name, Spread: b.Broadcast, TombstoneAge: 20 * time.Minute, Encode: encodeRaw, Decode: decodeRaw,
+	})
 	b.Receive, b.State, b.Merge = m.Receive, m.State, m.Merge
 	if c.reconciles {
 		b.Reconcile = m.Reconcile
@@ -237,7 +243,7 @@ func TestPushPullCarriesValueTooLargeForGossip(t *testing.T) {
 		took := c.await(3*time.Minute, map[string]string{"k": long})
 		require.NoError(t, c.nodes[4].Set("k", "short again"))
 		c.await(3*time.Second, map[string]string{"k": "short again"})
-		require.ErrorIs(t, c.nodes[0].Set("k", strings.Repeat("x", 64<<10)), lwwmap.ErrTooLarge)
+		require.ErrorIs(t, c.nodes[0].Set("k", strings.Repeat("x", 64<<10+1)), lwwmap.ErrTooLarge)
 		require.NoError(t, c.nodes[0].list.Shutdown())
 		require.ErrorIs(t, c.nodes[0].Set("k", long), memberlist.ErrShutdown)
 		t.Logf("the large value reached all nodes after %v", took)

@@ -227,7 +227,7 @@ func TestGuideReportsOnlyCopyOnLastNode(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, i == len(c.nodes)-1, mayBeOnlyCopy)
 
-			loaded := lwwmap.New(lwwmap.Options[string]{})
+			loaded := lwwmap.New(lwwmap.Options[string]{Decode: decodeRaw})
 			require.NoError(t, file.load(loaded))
 			require.Equal(t, i+1, loaded.Len())
 		}
