@@ -152,13 +152,13 @@ func (p *process) await(path string, wanted func(status int, body string) bool) 
 // otherwise returns.
 func (p *process) awaitThat(holds func() bool, otherwise func() string) {
 	p.t.Helper()
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.Now().Add(waitTimeout); !holds(); <-ticker.C {
+	deadline := time.Now().Add(waitTimeout)
+	for backoff := 25 * time.Millisecond; !holds(); backoff = min(2*backoff, 400*time.Millisecond) {
 		if time.Now().After(deadline) {
 			p.kill() // the process must exit before its log is read
 			p.t.Fatalf("%s: %s\n%s", p.Name, otherwise(), p.logs)
 		}
+		time.Sleep(backoff)
 	}
 }
 
@@ -281,19 +281,14 @@ func (s *trio) awaitAgreement() {
 }
 
 // awaitCertificates waits until every node presents its latest certificate. Each round contacts all
-// nodes, because a node reloads its files only when it needs them for a handshake.
+// remaining nodes, because a node reloads its files only when it needs them for a handshake.
 func (s *trio) awaitCertificates() {
 	s.t.Helper()
-	var stale []string
+	stale := s.all()
 	s.a.awaitThat(func() bool {
-		stale = nil
-		for _, p := range s.all() {
-			if !p.presentsCertificate(s.serial) {
-				stale = append(stale, p.Name)
-			}
-		}
+		stale = slices.DeleteFunc(stale, func(p *process) bool { return p.presentsCertificate(s.serial) })
 		return len(stale) == 0
-	}, func() string { return "no new certificate on " + strings.Join(stale, ", ") })
+	}, func() string { return "no new certificate on " + stale[0].Name })
 }
 
 // finish checks that the nodes are ready, have seen these numbers of deaths, and exit cleanly.

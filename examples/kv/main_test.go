@@ -8,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"flag"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -110,19 +111,11 @@ func (p *process) remove(key string) {
 func (p *process) awaitContent(want map[string]string) {
 	p.t.Helper()
 	var have map[string]json.RawMessage
-	same := func() bool {
+	p.awaitThat(func() bool {
 		_, body := p.do(http.MethodGet, "/kv", "")
 		have = nil
 		return json.Unmarshal([]byte(body), &have) == nil && sameContent(have, want)
-	}
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.Now().Add(waitTimeout); !same(); <-ticker.C {
-		if time.Now().After(deadline) {
-			p.kill() // the process must exit before its log is read
-			p.t.Fatalf("%s holds %s instead of %s\n%s", p.Name, have, want, p.logs)
-		}
-	}
+	}, func() string { return fmt.Sprintf("it holds %s instead of %s", have, want) })
 }
 
 func sameContent(have map[string]json.RawMessage, want map[string]string) bool {

@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -68,14 +70,24 @@ func (c *cluster) start(name string) {
 	})
 }
 
+// views returns a copy of each running node's view.
+func (c *cluster) views() map[string]memberlist.View {
+	views := make(map[string]memberlist.View)
+	for name, s := range c.running {
+		view, _ := s.currentView()
+		view.Members = slices.Clone(view.Members)
+		views[name] = view
+	}
+	return views
+}
+
+func isSameView(a, b memberlist.View) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
+
 // orphans returns the keys that some node assigns to an owner that is not running. It also requires
 // nodes with the same view to agree on each owner.
 func (c *cluster) orphans() (keys []string) {
 	c.t.Helper()
-	views := make(map[string]memberlist.View)
-	for name, s := range c.running {
-		views[name], _ = s.currentView()
-	}
+	views := c.views()
 	for i := range 30 {
 		key, by := fmt.Sprint("key", i), make(map[uint64]string)
 		for name, view := range views {
@@ -120,9 +132,13 @@ func TestRollingRestartLeavesNoKeyWithoutOwner(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "a", "b", "c", "d", "e")
+		var checked map[string]memberlist.View
 		watch := func(d time.Duration) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-				require.Empty(t, c.orphans())
+				if views := c.views(); !maps.EqualFunc(views, checked, isSameView) {
+					require.Empty(t, c.orphans())
+					checked = views
+				}
 			}
 		}
 		for _, name := range []string{"a", "b", "c", "d", "e"} {
@@ -247,7 +263,7 @@ func (p *process) do(t *testing.T, method, path, body string) (int, string) {
 
 func eventually(t *testing.T, holds func() bool) {
 	t.Helper()
-	require.Eventually(t, holds, time.Minute, 20*time.Millisecond)
+	require.Eventually(t, holds, time.Minute, 100*time.Millisecond)
 }
 
 // While a node restarts, every read either returns the value or asks the client to retry.
@@ -295,7 +311,7 @@ func TestHandoverPreservesValuesDuringRestart(t *testing.T) {
 		case err := <-ended:
 			require.NoError(t, err)
 			running = false
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(100 * time.Millisecond):
 		}
 	}
 	all(a)
