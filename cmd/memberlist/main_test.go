@@ -66,7 +66,7 @@ func await(t *testing.T, condition func() bool) {
 	deadline := time.Now().Add(generousTimeout)
 	for !condition() {
 		require.True(t, time.Now().Before(deadline), "timed out waiting for a condition")
-		time.Sleep(250 * time.Millisecond)
+		time.Sleep(500 * time.Millisecond)
 	}
 }
 

@@ -69,16 +69,19 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "it's keys"), []byte(key), 0o600))
 	ca, cert, private := pemFiles(t)
 	tlsFlags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, "-tls-name", "node"}
-	for name, c := range map[string]struct {
+	keyFileFlags := []string{"-label", "-a\tb", "-key-file", filepath.Join(dir, "it's keys")}
+	code := regexp.MustCompile(`<code[^>]*>([^<]*)</code>`)
+	for _, c := range []struct {
+		name  string
 		flags []string
 		env   []string // what the page tells the operator to export
 	}{
-		"label":    {flags: []string{"-label", `Anna's  "shop" $HOME <&>`}},
-		"key file": {flags: []string{"-label", "-a\tb", "-key-file", filepath.Join(dir, "it's keys")}},
-		"key":      {flags: []string{"-key", key}, env: []string{"MEMBERLIST_KEY=" + key}},
-		"TLS":      {flags: append([]string{"-label", "shop", "-key-file", filepath.Join(dir, "it's keys")}, tlsFlags...)},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{name: "label", flags: []string{"-label", `Anna's  "shop" $HOME <&>`}},
+		{name: "key", flags: []string{"-key", key}, env: []string{"MEMBERLIST_KEY=" + key}},
+		{name: "key file and TLS", flags: slices.Concat(keyFileFlags, tlsFlags)},
+		{name: "key file", flags: keyFileFlags},
+	}[:numRuns(3, 4)] {
+		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			start := func(name string, more ...string) (*exec.Cmd, <-chan string) {
 				agent := cliCommand(t.Context(), slices.Concat([]string{"agent", "-name", name, "-bind", "127.0.0.1:0"}, c.flags, more)...)
@@ -107,7 +110,7 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 				require.NoError(t, agent.Process.Kill())
 			}
 			commands := func() (found []string) {
-				for _, m := range regexp.MustCompile(`<code[^>]*>([^<]*)</code>`).FindAllStringSubmatch(page(), -1) {
+				for _, m := range code.FindAllStringSubmatch(page(), -1) {
 					found = append(found, html.UnescapeString(m[1]))
 				}
 				return found

@@ -40,22 +40,33 @@ func (a application) String() string {
 	return fmt.Sprintf("%s, TLS %t, without ALPN %t, label %q", a.transport, a.usesTLS, a.lacksALPN, a.label)
 }
 
-// forEachApplication runs test in virtual time for every valid configuration.
+// forEachApplication runs test in virtual time for every valid configuration. ALPN does not depend
+// on the label, so by default each variant of ckit with TLS runs with only one label.
 func forEachApplication(t *testing.T, test func(t *testing.T, c *framedCluster)) {
-	for _, a := range []application{
-		{transport: transportDskit}, {transport: transportDskit, usesTLS: true},
-		{transport: transportCkit}, {transport: transportCkit, usesTLS: true},
-		{transport: transportCkit, usesTLS: true, lacksALPN: true},
+	applications := []application{
+		{transport: transportDskit},
+		{transport: transportDskit, label: "prod"},
+		{transport: transportDskit, usesTLS: true},
+		{transport: transportDskit, usesTLS: true, label: "prod"},
+		{transport: transportCkit},
+		{transport: transportCkit, label: "prod"},
+		{transport: transportCkit, usesTLS: true},
+		{transport: transportCkit, usesTLS: true, lacksALPN: true, label: "prod"},
 		{transport: transportAlertmanager, usesTLS: true},
-	} {
-		for _, a.label = range []string{"", "prod"} {
-			t.Run(a.String(), func(t *testing.T) {
-				if a.transport == transportCkit {
-					reserveHTTP2Server(t)
-				}
-				inVirtualTime(t, func(t *testing.T, n *testNetwork) { test(t, newFramedCluster(n, a)) })
-			})
-		}
+		{transport: transportAlertmanager, usesTLS: true, label: "prod"},
+	}
+	if *thorough {
+		applications = append(applications,
+			application{transport: transportCkit, usesTLS: true, label: "prod"},
+			application{transport: transportCkit, usesTLS: true, lacksALPN: true})
+	}
+	for _, a := range applications {
+		t.Run(a.String(), func(t *testing.T) {
+			if a.transport == transportCkit {
+				reserveHTTP2Server(t)
+			}
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) { test(t, newFramedCluster(n, a)) })
+		})
 	}
 }
 
@@ -90,7 +101,8 @@ func newFramedCluster(n *testNetwork, a application) *framedCluster {
 	ca, cert, key := pemFilesValidFor(n.t, 2*certExpiryWarning)
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(n.t, err)
-	config := &tls.Config{Certificates: []tls.Certificate{pair}}
+	// The default key exchange, which includes ML-KEM, takes more CPU time.
+	config := &tls.Config{Certificates: []tls.Certificate{pair}, CurvePreferences: []tls.CurveID{tls.X25519}}
 	if a.transport == transportCkit && !a.lacksALPN {
 		config.NextProtos = []string{"h2"}
 	}
@@ -266,7 +278,7 @@ func TestTransportReachesApplications(t *testing.T) {
 		require.Equal(t, c.usesTLS, strings.Contains(out, "Certificates were not checked against the members' names"))
 
 		c.kill(victim)
-		time.Sleep(time.Minute)
+		time.Sleep(30 * time.Second)
 		out = expect(exitProblem, "the process has probably exited", "doctor", addr)
 		require.Contains(t, out, "-transport "+string(c.transport)+" "+addr+" victim\n")
 		expect(exitOK, "victim is dead", "why", addr)

@@ -32,7 +32,8 @@ type faultyCluster struct {
 	seeds memberlist.MockNetwork
 
 	refusalDelay time.Duration // how long a dial takes to report a closed port
-	dir          string        // holds the nodes' peers files; "" if they have none
+	numSaving    int           // the first so many nodes have peers files
+	dir          string        // holds the peers files
 
 	mu        sync.Mutex
 	rand      *rand.Rand
@@ -46,14 +47,18 @@ type faultyCluster struct {
 }
 
 // newFaultyCluster returns a healthy cluster that has settled.
-func newFaultyCluster(t *testing.T, size int) *faultyCluster { return newSavingCluster(t, size, "") }
+func newFaultyCluster(t *testing.T, size int) *faultyCluster { return newSavingCluster(t, size, 0) }
 
-// newSavingCluster is like newFaultyCluster, but the nodes save their peers and journals in dir.
-func newSavingCluster(t *testing.T, size int, dir string) *faultyCluster {
+// newSavingCluster is like newFaultyCluster, but the first numSaving nodes save their peers and
+// journals.
+func newSavingCluster(t *testing.T, size, numSaving int) *faultyCluster {
 	seed := testSeed(t)
 	c := &faultyCluster{
-		t: t, dir: dir, nodes: make([]*memberlist.Memberlist, size), addrs: make([]string, size),
+		t: t, numSaving: numSaving, nodes: make([]*memberlist.Memberlist, size), addrs: make([]string, size),
 		rand: rand.New(rand.NewPCG(seed, 2)), endpoints: make(map[string]*faultyEndpoint), hung: make(map[int]bool),
+	}
+	if numSaving > 0 {
+		c.dir = t.TempDir()
 	}
 	c.seeds.Seed(seed)
 	t.Cleanup(func() {
@@ -210,7 +215,7 @@ func (c *faultyCluster) create(node int, subnet byte) {
 	c.change(func() { c.addrs[node], c.endpoints[e.addr.String()] = e.addr.String(), e })
 	cfg := memberlist.DefaultLANConfig()
 	cfg.Name, cfg.Transport, cfg.LogOutput, cfg.EnableCompression = faultyName(node), e, io.Discard, false
-	if c.dir != "" {
+	if node < c.numSaving {
 		cfg.PeersFile = filepath.Join(c.dir, cfg.Name)
 	}
 	m, err := memberlist.Create(cfg)
@@ -359,29 +364,30 @@ type faultTrial struct {
 func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 	t.Parallel()
 	crash, loss := []string{"ended", "restarted"}, []string{"loss", "one-way", "udp-blocked"}
+	size, several, half := numRuns(5, 8), numRuns(2, 3), numRuns(3, 5)
 	for _, trial := range []faultTrial{
-		{"leave", 8, 3, exits(true, 0), 15, []string{"left"}, true},
-		{"crash", 8, 3, exits(false, 0), 25, crash, true},
+		{"leave", size, several, exits(true, 0), 15, []string{"left"}, true},
+		{"crash", size, several, exits(false, 0), 25, crash, true},
 		{"crash of 1 in 2", 2, 1, exits(false, 0), 25, crash, true},
 		{"crash of 1 in 3", 3, 1, exits(false, 0), 25, crash, true},
 		{"crash of 2 in 3", 3, 2, exits(false, 0), 25, crash, true},
 		{"quick restart", 3, 1, exits(false, 0), 3, crash, true},
-		{"move", 8, 3, exits(false, 1), 1, []string{"moved"}, true},
-		{"hang", 8, 3, hangs, 20, []string{"frozen", "restarted"}, true},
+		{"move", size, several, exits(false, 1), 1, []string{"moved"}, true},
+		{"hang", size, several, hangs, 20, []string{"frozen", "restarted"}, true},
 		{"hang of 2 in 3", 3, 2, hangs, 20, []string{"frozen", "restarted"}, true},
-		{"isolation", 8, 1, isolates, 40, []string{"cut-off"}, true},
+		{"isolation", size, 1, isolates, 40, []string{"cut-off"}, true},
 		{"isolation of 1 in 3", 3, 1, isolates, 40, []string{"cut-off"}, true},
 		{"isolation of 3", 10, 3, isolates, 40, []string{"cut-off"}, true},
-		{"brief isolation", 8, 1, isolates, 4, []string{"cut-off"}, false},
-		{"halves", 10, 5, partitions, 60, []string{"split"}, true},
+		{"brief isolation", size, 1, isolates, 4, []string{"cut-off"}, false},
+		{"halves", 2 * half, half, partitions, 60, []string{"split"}, true},
 		{"minority", 12, 3, partitions, 60, []string{"split"}, true},
-		{"brief partition", 10, 5, partitions, 5, []string{"split"}, false},
+		{"brief partition", 2 * half, half, partitions, 5, []string{"split"}, false},
 		{"one-way", 8, 2, mutes, 40, []string{"one-way"}, true},
 		{"one-way of 1 in 3", 3, 1, mutes, 40, []string{"one-way"}, true},
-		{"UDP blocked", 8, 2, blocksUDP, 40, []string{"udp-blocked"}, true},
+		{"UDP blocked", size, 2, blocksUDP, 40, []string{"udp-blocked"}, true},
 		{"UDP blocked at 1 in 3", 3, 1, blocksUDP, 40, []string{"udp-blocked"}, true},
-		{"TCP blocked", 8, 1, blocksTCP, 120, []string{"tcp-blocked"}, true},
-		{"80% UDP loss", 8, 1, losesMost, 60, loss, false},
+		{"TCP blocked", size, 1, blocksTCP, 120, []string{"tcp-blocked"}, true},
+		{"80% UDP loss", size, 1, losesMost, 60, loss, false},
 		{"25% loss", 5, 1, losesQuarter, 200, []string{"loss", "tcp-blocked"}, false},
 		{"25% loss everywhere", 5, 5, losesQuarter, 200, []string{"loss", "tcp-blocked"}, false},
 		{"slow host", 5, 1, lags(time.Second), 60, []string{"loss", "udp-blocked"}, false},

@@ -45,17 +45,20 @@ func (c *faultyCluster) restartAll(stop func(node int)) {
 	}
 }
 
-// savedTrials are faults whose cause must survive restarts.
-var savedTrials = []faultTrial{
-	{name: "halves", size: 6, numVictims: 3, fault: partitions, seconds: 60, kinds: []string{"split"}},
-	{name: "isolation", size: 5, numVictims: 1, fault: isolates, seconds: 40, kinds: []string{"cut-off"}},
-	{name: "one-way", size: 5, numVictims: 1, fault: mutes, seconds: 40, kinds: []string{"one-way"}},
-	{name: "minority", size: 7, numVictims: 2, fault: partitions, seconds: 60, kinds: []string{"split"}},
-	{name: "UDP blocked", size: 5, numVictims: 1, fault: blocksUDP, seconds: 40, kinds: []string{"udp-blocked"}},
-	{name: "TCP blocked", size: 5, numVictims: 1, fault: blocksTCP, seconds: 150, kinds: []string{"tcp-blocked"}},
-	{name: "hang", size: 5, numVictims: 1, fault: hangs, seconds: 20, kinds: []string{"restarted"}},
-	{name: "quick restart", size: 3, numVictims: 1, fault: exits(false, 0), seconds: 3, kinds: []string{"restarted"}},
-	{name: "move", size: 5, numVictims: 1, fault: exits(false, 1), seconds: 1, kinds: []string{"moved"}},
+// savedTrials returns faults whose cause must survive restarts.
+func savedTrials() []faultTrial {
+	size := numRuns(3, 5)
+	return []faultTrial{
+		{name: "halves", size: 6, numVictims: 3, fault: partitions, seconds: 60, kinds: []string{"split"}},
+		{name: "isolation", size: 5, numVictims: 1, fault: isolates, seconds: 40, kinds: []string{"cut-off"}},
+		{name: "one-way", size: size, numVictims: 1, fault: mutes, seconds: 40, kinds: []string{"one-way"}},
+		{name: "minority", size: 7, numVictims: 2, fault: partitions, seconds: 60, kinds: []string{"split"}},
+		{name: "UDP blocked", size: size, numVictims: 1, fault: blocksUDP, seconds: 40, kinds: []string{"udp-blocked"}},
+		{name: "TCP blocked", size: size, numVictims: 1, fault: blocksTCP, seconds: 150, kinds: []string{"tcp-blocked"}},
+		{name: "hang", size: size, numVictims: 1, fault: hangs, seconds: 20, kinds: []string{"restarted"}},
+		{name: "quick restart", size: 3, numVictims: 1, fault: exits(false, 0), seconds: 3, kinds: []string{"restarted"}},
+		{name: "move", size: size, numVictims: 1, fault: exits(false, 1), seconds: 1, kinds: []string{"moved"}},
+	}
 }
 
 // requireCause queries the cluster, and checks that an incident that began before the given time
@@ -79,11 +82,11 @@ func (trial faultTrial) requireCause(t *testing.T, c *faultyCluster, before time
 
 func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 	t.Parallel()
-	for _, trial := range savedTrials {
+	for _, trial := range savedTrials() {
 		t.Run(trial.name, func(t *testing.T) {
 			t.Parallel() // the nodes wait for the disk
 			synctest.Test(t, func(t *testing.T) {
-				c := newSavingCluster(t, trial.size, t.TempDir())
+				c := newSavingCluster(t, trial.size, trial.size)
 				end := trial.fault(c, trial.numVictims)
 				time.Sleep(time.Duration(trial.seconds) * time.Second)
 				end()
@@ -103,7 +106,7 @@ func TestWhyKeepsCauseAfterRollingRestarts(t *testing.T) {
 // An operator restarts a member that was declared dead, although its network is at fault.
 func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 	t.Parallel()
-	for _, trial := range savedTrials[:4] {
+	for _, trial := range savedTrials()[:4] {
 		for name, how := range map[string]struct {
 			stop       func(*faultyCluster, int)
 			after      time.Duration // since the fault began
@@ -120,7 +123,7 @@ func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 			t.Run(trial.name+"/"+name, func(t *testing.T) {
 				t.Parallel() // the nodes wait for the disk
 				synctest.Test(t, func(t *testing.T) {
-					c := newSavingCluster(t, trial.size, t.TempDir())
+					c := newSavingCluster(t, trial.size, numRuns(1, trial.size))
 					end := trial.fault(c, trial.numVictims)
 					time.Sleep(how.after)
 					stoppedAt := time.Now()
@@ -196,7 +199,7 @@ func TestWhyKeepsCauseSavedUnderWrongClock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel() // the nodes wait for the disk
 			synctest.Test(t, func(t *testing.T) {
-				c := newSavingCluster(t, trial.size, t.TempDir())
+				c := newSavingCluster(t, trial.size, numRuns(1, trial.size))
 				beganAt := time.Now()
 				end := trial.fault(c, trial.numVictims)
 				time.Sleep(20 * time.Second)
