@@ -403,13 +403,13 @@ func (trial faultTrial) run(t *testing.T) {
 	c := newFaultyCluster(t, trial.size)
 
 	var queries sync.WaitGroup
-	examine := func(when string, seconds, limit int, vantages ...int) {
+	examine := func(allowed faultTrial, when string, seconds, limit int, vantages ...int) {
 		for _, vantage := range vantages {
 			if seconds < limit {
 				queries.Go(func() {
 					time.Sleep(time.Duration(seconds)*time.Second + 50*time.Millisecond)
 					if found, err := c.why(vantage); err == nil { // a victim may not be running
-						trial.check(t, fmt.Sprintf("%d s %s, from %d", seconds, when, vantage), found)
+						allowed.check(t, fmt.Sprintf("%d s %s, from %d", seconds, when, vantage), found)
 					}
 				})
 			}
@@ -424,12 +424,17 @@ func (trial faultTrial) run(t *testing.T) {
 		after = append(after, 1, 2, 4, 15)
 	}
 	for _, seconds := range during {
-		examine("into the fault", seconds, trial.seconds, healthy, victim, externalHost)
+		// A member of a small side that has probed only the other side looks isolated at first.
+		allowed := trial
+		if trial.kinds[0] == "split" && seconds >= 8 && seconds < 12 {
+			allowed.kinds = []string{"split", "cut-off"}
+		}
+		examine(allowed, "into the fault", seconds, trial.seconds, healthy, victim, externalHost)
 	}
 	time.Sleep(time.Duration(trial.seconds) * time.Second)
 	end()
 	for _, seconds := range after {
-		examine("after the fault", seconds, 60, healthy, victim)
+		examine(trial, "after the fault", seconds, 60, healthy, victim)
 	}
 	time.Sleep(time.Minute)
 	queries.Wait()
