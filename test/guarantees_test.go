@@ -31,7 +31,7 @@ func documentedTimes() []typicalTimes {
 // medianOfRuns calls measure with several independent clusters, and returns the median result.
 func medianOfRuns(t *testing.T, numNodes int, measure func(t *testing.T, c *cluster) time.Duration) time.Duration {
 	var results []time.Duration
-	for run := range uint64(numRuns(3, 21)) {
+	for run := range uint64(numRuns(7, 21)) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.network.Seed(c.seed<<8 + run)
 			c.network.SetLatency(250*time.Microsecond, 100*time.Microsecond)

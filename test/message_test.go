@@ -171,7 +171,9 @@ func TestNotifyMsgOverloadFavorsNewestMessages(t *testing.T) {
 				var mu sync.Mutex
 				var sentAt []time.Time
 				var numPrompt int
-				c.grow(1, func(cfg *memberlist.Config) {
+				// A ping or ack that coincides with a gossip round would overtake that round's packet.
+				noProbes := func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }
+				c.grow(1, noProbes, func(cfg *memberlist.Config) {
 					cfg.HandoffQueueDepth = depth
 					cfg.Delegate = &hookDelegate{msg: func(msg []byte) {
 						mu.Lock()
@@ -182,7 +184,7 @@ func TestNotifyMsgOverloadFavorsNewestMessages(t *testing.T) {
 						time.Sleep(20 * time.Millisecond)
 					}}
 				})
-				c.grow(1, func(cfg *memberlist.Config) {
+				c.grow(1, noProbes, func(cfg *memberlist.Config) {
 					cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte {
 						mu.Lock()
 						defer mu.Unlock()

@@ -530,10 +530,15 @@ func TestWhyDoesNotBlameFirewallForFailedConnections(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newFaultyCluster(t, 4)
 				fault(c, 1)
-				time.Sleep(4 * time.Minute)
-				found, err := c.why(externalHost)
-				require.NoError(t, err)
-				require.NotEmpty(t, found)
+				// Push/pull partners are random, so the time until several connections have failed varies.
+				var found []incident
+				for start := time.Now(); len(found) == 0; {
+					require.Less(t, time.Since(start), 20*time.Minute, "there is no incident")
+					time.Sleep(4 * time.Minute)
+					var err error
+					found, err = c.why(externalHost)
+					require.NoError(t, err)
+				}
 				for _, i := range found { // a minute without a push/pull ends an incident
 					require.Equal(t, "tcp-blocked", i.Kind)
 					require.Contains(t, i.Nodes, faultyName(0))
