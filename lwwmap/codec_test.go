@@ -78,8 +78,8 @@ func TestCodecIgnoresMalformedInput(t *testing.T) {
 // them at the same time. Nor may it allocate memory for entries that a state announces but does not
 // contain.
 func TestCodecAllocatesLittleForManyEntries(t *testing.T) {
-	const size = 1 << 18
-	announced := append([]byte{formatState, 0, 0, 0, 0, 0, 0, 0, 1, 0x80, 0x80, 4}, make([]byte, 1<<20)...)
+	const size = 1 << 20
+	announced := append([]byte{formatState, 0, 0, 0, 0, 0, 0, 0, 1, 0x80, 0x80, 4}, make([]byte, size)...)
 	require.Less(t, allocatedBy(func() { New(Options[string]{}).Merge(announced) }), 64<<10)
 
 	var known []*entry
