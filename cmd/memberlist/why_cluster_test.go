@@ -32,7 +32,7 @@ type faultyCluster struct {
 	seeds memberlist.MockNetwork
 
 	refusalDelay time.Duration // how long a dial takes to report a closed port
-	numSaving    int           // the first so many nodes have peers files
+	numSaving    int           // number of nodes, from the first, that have peers files
 	dir          string        // holds the peers files
 
 	mu        sync.Mutex
@@ -424,9 +424,10 @@ func (trial faultTrial) run(t *testing.T) {
 		after = append(after, 1, 2, 4, 15)
 	}
 	for _, seconds := range during {
-		// A member of a small side that has probed only the other side looks isolated at first.
+		// A member of a small side looks isolated until it has had an ack from its own side.
+		hasSmallSide := trial.kinds[0] == "split" && 2*trial.numVictims < trial.size
 		allowed := trial
-		if trial.kinds[0] == "split" && seconds >= 8 && seconds < 12 {
+		if hasSmallSide && seconds >= 8 && seconds < 12 {
 			allowed.kinds = []string{"split", "cut-off"}
 		}
 		examine(allowed, "into the fault", seconds, trial.seconds, healthy, victim, externalHost)
