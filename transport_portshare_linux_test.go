@@ -43,9 +43,7 @@ func TestListenerEnablesKeepAlive(t *testing.T) {
 // send nothing or begin like a node. They must not lock out any member, and clients from a single
 // address must not lock out anyone.
 func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
-	const numSlots = 32              // for connections that have not been routed yet
-	const floodSize = numSlots + 100 // enough to take the slots of members too
-	skipWithoutOpenFiles(t, 12*floodSize)
+	skipWithoutOpenFiles(t, 6400)
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
 		ca := newTestCA(t)
@@ -64,12 +62,12 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 						c.BindAddr, c.TLS, c.HandshakeTimeout = host, ca.config(host), waitLimit
 					})
 					transport.dialRaw = from(host).DialContext
-					transport.unroutedSlots = newStreamBudget(numSlots, 0)
+					transport.unroutedSlots = newStreamBudget(maxTLSHandshakes, 0)
 					cfg.Transport, l = transport, transport.Listener()
 				} else {
 					transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{host}, Logger: quietLogger()})
 					require.NoError(t, err)
-					transport.unroutedSlots = newStreamBudget(numSlots, 0)
+					transport.unroutedSlots = newStreamBudget(maxTLSHandshakes, 0)
 					cfg.Transport, l = transport, transport.Listener()
 				}
 				m, err := Create(cfg)
@@ -91,7 +89,7 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 				return conn
 			}
 			flood := func(sources int, text string) {
-				for i := range floodSize {
+				for i := range maxTLSHandshakes + 100 {
 					connect(fmt.Sprintf("10.1.%d.%d", i%sources/250, 1+i%sources%250), text)
 				}
 			}
@@ -105,10 +103,10 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 			}
 			flood(1, "")
 			accepts("10.0.0.4")
-			flood(floodSize, "")
+			flood(maxTLSHandshakes+100, "")
 			accepts("10.0.0.3")
 			if secure {
-				flood(floodSize, string(clientHello(tlsProtocol)))
+				flood(maxTLSHandshakes+100, string(clientHello(tlsProtocol)))
 				start := time.Now()
 				stream, err := b.config.Transport.(*TLSTransport).DialTimeout(a.LocalNode().Address(), waitLimit)
 				require.NoError(t, err)
