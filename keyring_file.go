@@ -17,9 +17,9 @@ import (
 // anything that is not a key, the Keyring keeps its current keys, and the node reports the reason
 // in its log, on its status page and in its journal.
 //
-// The file holds one key per line, in any form that [ParseKey] accepts, or a JSON array of keys.
-// Empty lines and everything after a "#" are ignored. A key that was added through Config.SecretKey
-// is dropped when the file changes.
+// The file holds keys in any form that [ParseKey] accepts, separated by line breaks or commas, or a
+// JSON array of keys. Empty lines and everything after a "#" are ignored. A key that was added
+// through Config.SecretKey is dropped when the file changes.
 //
 // To rotate a cluster's key, edit the file in three steps, and complete each step on all nodes
 // before you start the next:

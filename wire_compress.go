@@ -1,8 +1,8 @@
 package memberlist
 
 // This file implements the compression layer, which is applied to packets and streams if it makes
-// them shorter (W19–W23). It selects the algorithm, LZW by default, and limits the size of
-// decompressed data.
+// them shorter (W19–W23 in docs/reference/wire.md). It selects the algorithm, LZW by default, and
+// limits the size of decompressed data.
 
 import (
 	"encoding/binary"

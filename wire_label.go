@@ -1,7 +1,7 @@
 package memberlist
 
 // This file adds and removes the label header. A label keeps clusters apart: every packet and
-// stream that a node originates starts with it (W38).
+// stream that a node originates starts with it (W38 in docs/reference/wire.md).
 
 import (
 	"bufio"

@@ -1,8 +1,8 @@
 package memberlist
 
-// This file implements LZW compression.
+// This file implements LZW compression (W19 in docs/reference/wire.md).
 //
-// The LZW codec operates on whole buffers and implements the variant of W19: codes of 9 to 12 bits,
+// The LZW codec operates on whole buffers and implements this variant: codes of 9 to 12 bits,
 // least significant bit first, with a clear code and an end code. It writes the same bits as
 // compress/lzw and accepts exactly the same input; fuzz tests check both properties. It exists
 // because compress/lzw takes 4 to 16 times as long to compress short gossip packets. Relative to

@@ -1,10 +1,10 @@
 package memberlist
 
 // This file implements the subset of MessagePack that the messages need. It writes and reads values
-// in the canonical form that nodes use (W6), and determines the size of values in any form (W7).
-// With this code, a node handles a packet of already known gossip in 0.3 µs; with go-msgpack, it
-// takes 1.4 µs (BenchmarkGossipInOld in compare/bench). Rare messages and other forms are left to
-// go-msgpack.
+// in the canonical form that nodes use (W6 in docs/reference/wire.md), and determines the size of
+// values in any form (W7). With this code, a node handles a packet of already known gossip in
+// 0.3 µs; with go-msgpack, it takes 1.4 µs (BenchmarkGossipInOld in compare/bench). Rare messages
+// and other forms are left to go-msgpack.
 
 import (
 	"encoding/binary"

@@ -1,7 +1,7 @@
 package memberlist
 
-// This file builds and parses packets. The framer applies the layers around messages, and the
-// packetReader removes them.
+// This file builds and parses packets (W2 in docs/reference/wire.md). The framer applies the layers
+// around messages, and the packetReader removes them.
 //
 // Packets are built and encrypted on the goroutine that sends them. Only the write is deferred, and
 // only on transports that may block.

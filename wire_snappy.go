@@ -1,9 +1,9 @@
 package memberlist
 
-// This file implements Snappy compression.
+// This file implements Snappy compression (W95 in docs/reference/wire.md).
 //
-// The Snappy codec operates on whole buffers and implements the block format of W95: the length of
-// the content, followed by literals and copies of earlier content. Grafana's fork of
+// The Snappy codec operates on whole buffers and implements the block format: the length of the
+// content, followed by literals and copies of earlier content. Grafana's fork of
 // hashicorp/memberlist can send this format, and therefore so can Mimir, Loki and Tempo clusters.
 //
 // The codec replaces a dependency that every application of this library would otherwise have. The

@@ -1,7 +1,7 @@
 package memberlist
 
 // This file reads and writes the messages on a stream, including their encryption and compression
-// layers (W3, W44–W50).
+// layers (W3 and W44–W50 in docs/reference/wire.md).
 
 import (
 	"bytes"
