@@ -23,15 +23,17 @@
 //     of all running nodes. At the end of a run, the events are compared with Members.
 //   - A false positive is a NotifyLeave call on one node about another node that is running and has
 //     no fault itself.
-//   - Stalls follow the Lifeguard paper. All faulty nodes are blocked for a time D, just before
-//     each send and just after each receive, and then run for a time I. This cycle repeats for
-//     120 s, and observation continues for another 30 s. Timers keep running during a stall.
-//     Incoming packets wait in the socket (up to 256), and the kernel accepts connections on behalf
-//     of the process. A send either blocks its caller (stall-mult2) or queues the packet and
-//     returns (stall-32).
+//   - Held traffic is the fault of the Lifeguard paper. A node's packets and streams wait in both
+//     directions, but its timers keep running, so its probes fail and it accuses healthy peers. A
+//     stopped process does not do that; compare/kernel measures that fault with SIGSTOP. Incoming
+//     packets wait in the socket (up to 256), and the kernel accepts connections on behalf of the
+//     process. A send either blocks its caller (stall-mult2) or queues the packet and returns
+//     (stall-32). The names of experiments and functions call this fault a stall.
+//   - In the paper's schedule, the traffic of all faulty nodes is held for a time D, and then flows
+//     for a time I. This cycle repeats for 120 s, and observation continues for another 30 s.
 //   - A stream's handshake is retransmitted after 1, 2, 4 … s, and a lost segment after 0.2, 0.4,
 //     0.8 … s. Streams have a window of 256 KiB, deadlines and resets. Partitions, cuts, loss and
-//     stalls affect segments in the same way as packets.
+//     held traffic affect segments in the same way as packets.
 //   - Packets are counted when they are sent, without IP and UDP headers.
 //   - Work takes no virtual time, unless an experiment assigns the nodes to simulated CPUs.
 //   - The experiments do not report CPU time, because the simulator has no system calls or wake-ups.
@@ -47,8 +49,8 @@
 //   - The detection time lasts until every healthy node has removed every failed node. A false
 //     positive counts if both nodes are healthy. A fault that hits all nodes leaves all healthy.
 //   - An aged cluster lost 300 workers a few minutes earlier. The workers are stubs that ack pings.
-//   - A stall also makes this library's timers late, because it reacts to late timers. The timers of
-//     v0.7.0 keep running.
+//   - Held traffic also delays this library's timers, because it reacts to late timers. The timers
+//     of v0.7.0 keep running, so the fault resembles a stopped process for this library only.
 //   - Unsent packets are packets that a transport dropped or failed to deliver.
 //
 // # Repeatability

@@ -26,10 +26,10 @@ func Detector() []*Experiment {
 			{Key: "first", Label: "time to first detection, 99th percentile", Quantile: 0.99, Unit: " s"},
 			{Key: "all", Label: "time until all nodes know, median", Quantile: 0.5, Unit: " s"},
 		}},
-		{Name: "stall-32", Title: "32 nodes repeatedly stall for 32.8 s and run for 1 s; sends are queued", Size: 128, Mixed: true,
+		{Name: "stall-32", Title: "The traffic of 32 nodes is repeatedly held for 32.8 s and released for 1 s; sends are queued", Size: 128, Mixed: true,
 			Run:  stallScenario{32, stall32768, 1024 * time.Millisecond, simnet.StallQueues}.run,
 			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at all nodes"}, {Key: "fp-healthy", Label: "false positives about healthy nodes, at healthy nodes"}}},
-		{Name: "stall-mult2", Title: "32 nodes repeatedly stall for 16.4 s and run for 1 s; sends block; SuspicionMult 2", Size: 128, Settings: []string{"SuspicionMult=2"},
+		{Name: "stall-mult2", Title: "The traffic of 32 nodes is repeatedly held for 16.4 s and released for 1 s; sends block; SuspicionMult 2", Size: 128, Settings: []string{"SuspicionMult=2"},
 			Run:  stallScenario{32, stall16384, 1024 * time.Millisecond, simnet.StallBlocks}.run,
 			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at all nodes"}}},
 		{Name: "split", Title: "The cluster is split in half for 120 s", Size: 64, Mixed: true, Run: split, Rows: []Row{convergence}},
@@ -39,7 +39,7 @@ func Detector() []*Experiment {
 		}},
 		{Name: "lossy", Title: "One node has 80% outbound packet loss for 180 s", Size: 100, Run: lossySender,
 			Rows: []Row{{Key: "views-changed", Label: "membership events per healthy node"}}},
-		{Name: "flip-flop", Title: "One node is repeatedly isolated for 20 s and reconnected for 20 s, over 180 s", Size: 128, Mixed: true, Run: flipFlop,
+		{Name: "flip-flop", Title: "One node is isolated for 20 s and reconnected for 20 s, 5 times", Size: 128, Mixed: true, Run: flipFlop,
 			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at all nodes"}}},
 		{Name: "deaf", Title: "All traffic to one node is dropped for 60 s", Size: 128, Run: dropInbound, Rows: []Row{convergence}},
 		{Name: "loss", Title: "25% packet loss on all links", Size: 128, Run: heavyLoss, Rows: []Row{
@@ -89,8 +89,8 @@ func (r *Run) recordDetection(killedAt time.Duration, victim int) {
 	r.Sample("all", seconds(reports[len(reports)-1].At-killedAt, r.Views.Converged()))
 }
 
-// stallScenario is one parameter combination of the experiments in the Lifeguard paper. Several
-// nodes repeatedly stall together for duration, and run normally for interval between stalls.
+// stallScenario is one parameter combination of the experiments in the Lifeguard paper. The traffic
+// of several nodes is repeatedly held for duration, and flows normally for interval in between.
 type stallScenario struct {
 	concurrent         int
 	duration, interval time.Duration
@@ -319,7 +319,7 @@ func FrontierVariants() []Variant {
 func FrontierTable(size int, outcomes []Outcome) string {
 	rows := [][]string{{
 		"Configuration", "Time to first detection, median, s", "Time to first detection, 99th percentile, s",
-		"False positives at healthy nodes", "False positives at stalled nodes", "Idle packet traffic per node, bytes/s",
+		"False positives at healthy nodes", "False positives at nodes with held traffic", "Idle packet traffic per node, bytes/s",
 	}}
 	for _, v := range FrontierVariants() {
 		figure := func(what, key string, q float64) Summary {

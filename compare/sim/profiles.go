@@ -29,7 +29,7 @@ type hostScenario struct {
 	numFaulty   int  // number of nodes that the background fault singles out
 	crash       bool // only the victims' processes fail, so their hosts refuse connections
 	datagrams   bool // the scenario needs a profile that uses datagrams
-	busy        bool // the scenario stalls all nodes, so detection may take longer
+	busy        bool // the scenario holds the traffic of all nodes, so detection may take longer
 	background  func(r *Run, faulty []int) cluster.Fault
 }
 
@@ -64,7 +64,7 @@ var hostScenarios = []hostScenario{
 		background: func(r *Run, faulty []int) cluster.Fault { return r.RejectStreams(faulty[0]) },
 	},
 	{
-		name: "stall", title: "1 of 6 hosts vanishes while another stalls for 16 s at a time", size: 6, numVictims: 1, numFaulty: 1,
+		name: "stall", title: "1 of 6 hosts vanishes while another's traffic is held for 16 s at a time", size: 6, numVictims: 1, numFaulty: 1,
 		background: func(r *Run, faulty []int) cluster.Fault {
 			return r.StallRepeatedly(stall16384, time.Second, faulty...)
 		},
@@ -74,7 +74,7 @@ var hostScenarios = []hostScenario{
 		background: func(r *Run, _ []int) cluster.Fault { return r.NetworkLoss(0.25) },
 	},
 	{
-		name: "busy", title: "1 of 5 processes crashes while all stall for half of each second", size: 5, numVictims: 1,
+		name: "busy", title: "1 of 5 processes crashes while all traffic is held for half of each second", size: 5, numVictims: 1,
 		crash: true, busy: true,
 		background: func(r *Run, _ []int) cluster.Fault {
 			stalls := r.StallRepeatedly(500*time.Millisecond, 530*time.Millisecond, r.all()...)
@@ -83,13 +83,13 @@ var hostScenarios = []hostScenario{
 		},
 	},
 	{
-		name: "no-udp", title: "1 of 6 hosts vanishes after 25% loss, with all UDP blocked and stalls", size: 6, numVictims: 1,
+		name: "no-udp", title: "1 of 6 hosts vanishes after 25% loss, with UDP blocked and all traffic held briefly", size: 6, numVictims: 1,
 		datagrams: true, busy: true, background: loseThenBlockDatagrams,
 	},
 }
 
-// loseThenBlockDatagrams drops a quarter of all traffic for 30 s, and then every datagram. The nodes
-// stall throughout, each with its own period, like processes on a loaded host.
+// loseThenBlockDatagrams drops a quarter of all traffic for 30 s, and then every datagram. Each
+// node's traffic is also held throughout, with its own period, to approximate a loaded host.
 func loseThenBlockDatagrams(r *Run, _ []int) cluster.Fault {
 	var faults []cluster.Fault
 	for number := range r.Size {

@@ -55,9 +55,9 @@ func Scale() []*Experiment {
 	}
 	list = append(list,
 		&Experiment{Name: "overload-loss", Title: "Two CPUs that are just fast enough: 25% packet loss for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, burstOfLoss), Rows: recoveryRows},
-		&Experiment{Name: "overload-stop", Title: "Two CPUs that are just fast enough: all nodes stall for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(1, 20*time.Second)), Rows: recoveryRows},
-		&Experiment{Name: "overload-half", Title: "Two CPUs that are just fast enough: half of the nodes stall for 1 min", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
-		&Experiment{Name: "overload-half-1000", Title: "Two CPUs that are just fast enough: half of the nodes stall for 1 min", Size: 1000, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
+		&Experiment{Name: "overload-stop", Title: "Two CPUs that are just fast enough: all traffic is held for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(1, 20*time.Second)), Rows: recoveryRows},
+		&Experiment{Name: "overload-half", Title: "Two CPUs that are just fast enough: the traffic of half of the nodes is held for 1 min", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
+		&Experiment{Name: "overload-half-1000", Title: "Two CPUs that are just fast enough: the traffic of half of the nodes is held for 1 min", Size: 1000, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
 		&Experiment{Name: "overload-killed", Title: "Two CPUs at half the required speed: 10 nodes crash", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(2, kill(10)), Rows: recoveryRows},
 	)
 	list = append(list, &Experiment{
@@ -82,7 +82,7 @@ func Scale() []*Experiment {
 		})
 	}
 	list = append(list, &Experiment{
-		Name: "faults", Title: "20 hours of consecutive random faults: a node crashes, stalls, is isolated or has 50% packet loss", Size: 128, OnlyOurs: true, Run: randomFaults(20 * time.Hour),
+		Name: "faults", Title: "20 hours of consecutive random faults: a node crashes, is isolated, has its traffic held or has 50% packet loss", Size: 128, OnlyOurs: true, Run: randomFaults(20 * time.Hour),
 		Rows: []Row{{Key: "node-seconds", Label: "node-seconds simulated", Unit: " million"}, {Key: "deaths", Label: "false positives"}},
 	})
 	for _, rate := range []int{50, 200, 500} {
@@ -180,8 +180,8 @@ func kill(number int) func(*Cluster) {
 	}
 }
 
-// stallEvery stalls every nth node for d. The even-numbered nodes share one CPU, and the
-// odd-numbered nodes the other.
+// stallEvery holds the traffic of every nth node for d. The even-numbered nodes share one CPU, and
+// the odd-numbered nodes the other.
 func stallEvery(nth int, d time.Duration) func(*Cluster) {
 	return func(c *Cluster) {
 		for i := 0; i < c.options.Size; i += nth {

@@ -131,7 +131,7 @@ var fileSpecs = []fileSpec{
 			costByRow("time to first detection, median, s", "Time to first detection, median, s"),
 			costByRow("time to first detection, 99th percentile, s", "Time to first detection, 99th percentile, s"),
 			costByRow("false positives at healthy nodes", "False positives at healthy nodes"),
-			costByRow("false positives at stalled nodes", "False positives at stalled nodes"),
+			costByRow("false positives at nodes with held traffic", "False positives at nodes with held traffic"),
 			costByRow("idle packet traffic per node, bytes/s", "Idle packet traffic per node, bytes/s"),
 		},
 	}}},

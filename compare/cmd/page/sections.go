@@ -16,6 +16,11 @@ var intro = []string{
 		"A cluster has *converged* when every node lists exactly the running nodes. *Never* means " +
 		"not within the experiment's time limit. The host of a *crashed* process refuses " +
 		"connections, whereas a *vanished* host or failed machine drops everything silently.",
+	"*Held traffic* is the simulated fault of the Lifeguard paper: a node's packets and streams wait " +
+		"while its timers keep running, so it accuses healthy peers. A [stopped " +
+		"process](#real-faults) does not, because its timers stop too. Under the [host " +
+		"profiles](#inside-applications), the fault also delays this library's timers, but not those " +
+		"of v0.7.0.",
 }
 
 // The heading and the introduction of the table of worse results.
@@ -47,8 +52,8 @@ var sections = []section{
 		rows: []rowSelector{
 			{"1 of 128 nodes crashes: time to first detection, median", `^One node crashes, .*first detection, median`},
 			{"1 of 128 nodes crashes: time to first detection, 99th percentile", `^One node crashes, .*first detection, 99th`},
-			{"32 of 128 nodes stall for 33 s at a time: `NotifyLeave` calls about healthy nodes", `^32 nodes repeatedly stall for 32.8 s.*at all nodes`},
-			{"1 of 128 nodes is repeatedly isolated: false positives", `^One node is repeatedly isolated.*\| false positives`},
+			{"The traffic of 32 of 128 nodes is held for 33 s at a time: `NotifyLeave` calls about healthy nodes", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
+			{"1 of 128 nodes is repeatedly isolated: false positives", `^One node is isolated .* 5 times.*\| false positives`},
 			{"64 nodes split in half for 2 min: time to converge once the network heals", `^The cluster is split in half for 120 s`},
 			{"256 nodes, churn with new addresses: wrong member list entries 30 s later", `^Churn.*\| wrong member list entries 30 s`},
 			{"4 of 5 processes crash simultaneously: time until the survivor has detected all", `^All processes but one crash, N=5 \| time until the survivor`},
@@ -72,9 +77,9 @@ var sections = []section{
 			{"Healthy network: time", `^Plain UDP: half of the hosts vanish, .*\| time`},
 			{"Round trips of 1.2 s: time", `^Plain UDP: half .* round trip.*\| time`},
 			{"Round trips of 1.2 s: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
-			{"All survivors stall for up to 1.2 s at a time: time", `^Plain UDP: half .* the others stall.*\| time`},
-			{"5 survivors stall for 16 s at a time: time", `^Plain UDP: half .* 5 others stall.*\| time`},
-			{"5 survivors stall for 16 s at a time: traffic per survivor afterward, bytes/s", `^Plain UDP: half .* 5 others stall.*\| packet and stream traffic`},
+			{"All traffic is held for up to 1.2 s at a time: time", `^Plain UDP: half .* the others is held.*\| time`},
+			{"The traffic of 5 survivors is held for 16 s at a time: time", `^Plain UDP: half .* 5 others is held.*\| time`},
+			{"The traffic of 5 survivors is held for 16 s at a time: traffic per survivor afterward, bytes/s", `^Plain UDP: half .* 5 others is held.*\| packet and stream traffic`},
 			{"ckit: time", `^ckit: half .*\| time`},
 			{"dskit: time", `^dskit: half .*\| time`},
 			{"dskit: false positives", `^dskit: half .*\| false positives`},
@@ -99,7 +104,7 @@ var sections = []section{
 			"Consul's merge rule. Each ratio is this library's median time until all healthy nodes " +
 			"have removed the failed nodes, divided by the median of v0.7.0. A cell gives a fresh " +
 			"cluster, and then an *aged* cluster that has lost 300 workers. The goal is at most 1.1, " +
-			"or 2 if all nodes stall, without false positives among healthy nodes. Packet loss under " +
+			"or 2 if all traffic is held, without false positives among healthy nodes. Packet loss under " +
 			"ckit and dskit, and no-streams under dskit, get the larger number of runs.",
 		file: "profiles.txt",
 		columns: []column{
@@ -118,10 +123,10 @@ var sections = []section{
 			{"cut: 1 of 6 hosts vanishes while a link is cut", `^Ratio for cut:`},
 			{"deaf: 1 of 6 hosts vanishes while another receives nothing", `^Ratio for deaf:`},
 			{"no-streams: 1 of 6 hosts vanishes while another cannot connect", `^Ratio for no-streams:`},
-			{"stall: 1 of 6 hosts vanishes while another stalls for 16 s at a time", `^Ratio for stall:`},
+			{"stall: 1 of 6 hosts vanishes while another's traffic is held for 16 s at a time", `^Ratio for stall:`},
 			{"loss: 1 of 6 hosts vanishes during 25% packet loss", `^Ratio for loss:`},
-			{"busy: 1 of 5 processes crashes while all stall for half of each second", `^Ratio for busy:`},
-			{"no-udp: 1 of 6 hosts vanishes after 25% loss, with all UDP blocked and stalls", `^Ratio for no-udp:`},
+			{"busy: 1 of 5 processes crashes while all traffic is held for half of each second", `^Ratio for busy:`},
+			{"no-udp: 1 of 6 hosts vanishes after 25% loss, with UDP blocked and all traffic held briefly", `^Ratio for no-udp:`},
 			{"False positives in all runs, v0.7.0", `^v0.7.0: false positives`},
 			{"False positives in all runs, this library", `^This library: false positives`},
 		},
@@ -168,14 +173,14 @@ var sections = []section{
 		title: "Faster detection",
 		text: "A simulated cluster of 128 nodes with different failure detector settings. Detection " +
 			"times run from a crash to its first report. The false positives are about healthy nodes, " +
-			"summed over six scenarios in which 16 or 32 other nodes stall for 2 to 33 s at a time, " +
+			"summed over six scenarios in which the traffic of 16 or 32 other nodes is held for 2 to 33 s at a time, " +
 			"and split by the kind of node that reports them.",
 		file: "frontier.txt",
 		columns: []column{
 			{"Time to first detection, median, s", "Time to first detection, median, s"},
 			{"Time to first detection, 99th percentile, s", "Time to first detection, 99th percentile, s"},
 			{"False positives at healthy nodes", "False positives at healthy nodes"},
-			{"False positives at stalled nodes", "False positives at stalled nodes"},
+			{"False positives at nodes with held traffic", "False positives at nodes with held traffic"},
 			{"Idle packet traffic per node, bytes/s", "Idle packet traffic per node, bytes/s"},
 		},
 		rows: []rowSelector{
@@ -198,7 +203,7 @@ var sections = []section{
 		rows: []rowSelector{
 			{"256 nodes join through one seed simultaneously: time to converge", `^All nodes join .*, N=256 \| time to converge`},
 			{"1,024 CPU-limited nodes join simultaneously: time to converge", `^Two CPUs .*, N=1024 \| time to converge`},
-			{"Half of 1,000 CPU-limited nodes stall for 1 min: time until traffic is back to idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
+			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time until traffic is back to idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
 			{"10 of 256 nodes crash, with half the CPU that they need: time until traffic is back to idle", `^Two CPUs at half .*\| time until traffic`},
 			{"1 of 1,250 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=1250 .*after the crash`},
 			{"5,000 nodes join simultaneously: time to converge", `^One CPU per 50 .*, N=5000 .*after the joins`},

@@ -111,7 +111,8 @@ func (c *Cluster[A]) NetworkLoss(rate float64) Fault {
 	return func() { c.Net.SetLoss(c.options.Conditions.Loss) }
 }
 
-// Stall stalls nodes for d. The stall ends by itself, so calling the result does nothing.
+// Stall holds the traffic of nodes for d, without stopping their processes. The fault ends by
+// itself, so calling the result does nothing.
 func (c *Cluster[A]) Stall(d time.Duration, mode simnet.StallMode, numbers ...int) Fault {
 	for _, number := range numbers {
 		c.Process(number).Endpoint.Stall(d, mode)
@@ -119,8 +120,8 @@ func (c *Cluster[A]) Stall(d time.Duration, mode simnet.StallMode, numbers ...in
 	return func() {}
 }
 
-// StallRepeatedly makes nodes alternate between stalling for d and running for interval. A stall
-// that is under way when the fault ends is completed.
+// StallRepeatedly alternates between holding the traffic of nodes for d and releasing it for
+// interval. Traffic that is held when the fault ends stays held for the rest of d.
 func (c *Cluster[A]) StallRepeatedly(d, interval time.Duration, numbers ...int) Fault {
 	var ended atomic.Bool
 	var stall func()

@@ -74,7 +74,7 @@ func (pr *Profile) NewCarrier(e *simnet.Endpoint) simnet.Carrier {
 func (pr *Profile) apply(h host, o *node.Options) task {
 	o.Carrier = pr.NewCarrier(o.Endpoint)
 	o.DirectSend = pr.UsesDatagrams()
-	o.StallTimers = true
+	o.StallTimers = true // affects only this library; the timers of v0.7.0 keep running
 	o.Defaults = pr.Settings()
 	if o.Changed == nil {
 		o.Changed = func(string, node.Member) {}
