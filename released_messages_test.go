@@ -1,8 +1,8 @@
 package memberlist
 
 // This file replays the handover and reconciliation messages that two nodes of 00e29814, named
-// "initiator" and "responder", exchanged without compression or encryption. Nodes of c86596fa
-// and e6e92339 exchange the same messages.
+// "initiator" and "responder", exchanged without compression or encryption. Nodes of c86596fa,
+// e6e92339 and e705e3da exchange the same messages.
 
 import (
 	"bytes"

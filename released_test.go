@@ -81,7 +81,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "e6e92339/status-fields", found)
+		requireReleased(t, "e705e3da/status-fields", found)
 	})
 }
 
@@ -101,7 +101,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "e6e92339/metrics", found)
+		requireReleased(t, "e705e3da/metrics", found)
 	})
 }
 
@@ -120,7 +120,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "e6e92339/log-lines", found)
+	requireReleased(t, "e705e3da/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
@@ -141,6 +141,7 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 		"00e29814": {"127.0.0.1:1": "writer"},
 		"c86596fa": {"127.0.0.1:1": "writer"},
 		"e6e92339": {"127.0.0.1:1": "writer"},
+		"e705e3da": {"127.0.0.1:1": "writer"},
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
@@ -181,6 +182,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 		"00e29814/peers.journal": "writer",
 		"c86596fa/peers.journal": "writer",
 		"e6e92339/peers.journal": "writer",
+		"e705e3da/peers.journal": "writer",
 	} {
 		t.Run(sample, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "peers")

@@ -11,7 +11,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "e6e9233970793cb0e7a1c25b28fb720bb536cd74"
+const LatestRelease = "e705e3da4dbb2d6dbd29cd8600a28f5c0589ad39"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

@@ -37,6 +37,7 @@ var releases = []string{
 	"bb37cbdf8a94704de9f1ce20b093bd1b12ddddec", // the last one without the handover
 	"00e29814ed3d64ffa506eb14a488a97be5e7aecc", // the first one with the handover
 	"c86596fa564ca2aba747612fac488127bf778fd6",
+	"e6e9233970793cb0e7a1c25b28fb720bb536cd74",
 	lastRelease,
 }
 
