@@ -25,7 +25,7 @@
 //     no fault itself.
 //   - Held traffic is the fault of the Lifeguard paper. A node's packets and streams wait in both
 //     directions, but its timers keep running, so its probes fail and it accuses healthy peers. A
-//     stopped process does not do that; compare/kernel measures that fault with SIGSTOP. Incoming
+//     stopped process rarely does that; compare/kernel measures that fault with SIGSTOP. Incoming
 //     packets wait in the socket (up to 256), and the kernel accepts connections on behalf of the
 //     process. A send either blocks its caller (stall-mult2) or queues the packet and returns
 //     (stall-32). The names of experiments and functions call this fault a stall.

@@ -7,6 +7,7 @@ import "regexp"
 // fileSpec describes a results file.
 type fileSpec struct {
 	name   string
+	method string      // the kind of experiment, which the table of worse results names
 	tables []tableSpec // in the order of the file
 }
 
@@ -71,85 +72,14 @@ var outcomeFiles = []string{"detector.json", "frontier.json", "profiles.json", "
 // failureLine matches the lines outside the tables in which a command reports a failure.
 var failureLine = regexp.MustCompile(`^(- missed: |- no results: |A benchmark failed: |A run failed: )`)
 
+// worsePlanLine matches the lines in which the search reports a plan with a worse result.
+var worsePlanLine = regexp.MustCompile(`^- .+ is worse in `)
+
+// worsePlansRow begins the labels of the rows in which the search counts those plans.
+const worsePlansRow = "Not worse than "
+
 var fileSpecs = []fileSpec{
-	{"detector.txt", []tableSpec{{
-		labels:      []string{"Scenario"},
-		metric:      "Metric",
-		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
-		context:     []string{"Mixed", "v0.7.0, tuned"},
-	}}},
-	{"search.txt", []tableSpec{{
-		labels:   []string{"Check"},
-		failures: []string{"Violations"},
-		context:  []string{"Plans in which it could fail", "Largest share of a time bound"},
-	}, {
-		// The page shows all of these totals.
-		labels:  []string{"Extent"},
-		context: []string{""},
-	}}},
-	{"profiles.txt", []tableSpec{{
-		// This overview is derived from the next table.
-		labels:  []string{"Fresh / aged cluster"},
-		context: []string{"Plain UDP", "Serf", "ckit", "dskit"},
-	}, {
-		labels: []string{"Experiment"},
-		comparisons: []comparison{
-			cost("detection, s", "Detection, v0.7.0, s", "Detection, this library, s"),
-			cost("false positives", "False positives in all runs, v0.7.0", "False positives in all runs, this library"),
-			cost("unsent packets", "Unsent packets, v0.7.0", "Unsent packets, this library"),
-		},
-		failures: []string{"Goal"},
-		context:  []string{"Ratio"},
-	}}},
-	{"hosts.txt", []tableSpec{{
-		labels: []string{"Scenario"},
-		comparisons: []comparison{
-			cost("detection, s", "Detection, reference, s", "Detection, this library, s"),
-			cost("false positives", "False positives, reference", "False positives, this library"),
-			cost("log lines per node", "Log lines per node, reference", "Log lines per node, this library"),
-			cost("log lines per node in the last minute",
-				"Log lines per node in the last minute, reference", "Log lines per node in the last minute, this library"),
-			cost("dials per node per second until the detection",
-				"Dials until the detection, reference", "Dials until the detection, this library"),
-			cost("dials per node per second in the last minute",
-				"Dials in the last minute, reference", "Dials in the last minute, this library"),
-		},
-		context: []string{"Ratio", "Runs"},
-	}, {
-		labels: []string{"Scenario"},
-		comparisons: []comparison{
-			cost("duration, s", "Duration, reference, s", "Duration, this library, s"),
-			cost("time to converge, s", "Time to converge afterward, reference, s", "Time to converge afterward, this library, s"),
-			cost("false positives", "False positives, reference", "False positives, this library"),
-		},
-		context: []string{"Runs"},
-	}}},
-	{"frontier.txt", []tableSpec{{
-		labels:           []string{"Configuration"},
-		hasRowPerLibrary: true,
-		comparisons: []comparison{
-			costByRow("time to first detection, median, s", "Time to first detection, median, s"),
-			costByRow("time to first detection, 99th percentile, s", "Time to first detection, 99th percentile, s"),
-			costByRow("false positives at healthy nodes", "False positives at healthy nodes"),
-			costByRow("false positives at nodes with held traffic", "False positives at nodes with held traffic"),
-			costByRow("idle packet traffic per node, bytes/s", "Idle packet traffic per node, bytes/s"),
-		},
-	}}},
-	{"scale.txt", []tableSpec{{
-		labels:      []string{"Scenario"},
-		metric:      "Metric",
-		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
-		context:     []string{"Mixed"},
-	}}},
-	{"data.txt", []tableSpec{{
-		labels: []string{"Scenario"},
-		comparisons: []comparison{
-			cost("median", "Without Reconcile", "With Reconcile"),
-			cost("worst run", "Without Reconcile", "Worst run"),
-		},
-		context: []string{"Runs"},
-	}}},
-	{"kernel.txt", []tableSpec{{
+	{"kernel.txt", "Real", []tableSpec{{
 		labels: []string{"Fault", "Duration"},
 		comparisons: []comparison{
 			cost("false positives", "False positives, v0.7.0", "False positives, this library"),
@@ -172,7 +102,84 @@ var fileSpecs = []fileSpec{
 			cost("open files before → after", "Open files, v0.7.0", "Open files, this library"),
 		},
 	}}},
-	{"performance.txt", []tableSpec{{
+	{"detector.txt", "Simulated", []tableSpec{{
+		labels:      []string{"Scenario"},
+		metric:      "Metric",
+		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
+		context:     []string{"Mixed", "v0.7.0, tuned"},
+	}}},
+	{"search.txt", "Simulated", []tableSpec{{
+		labels:   []string{"Check"},
+		failures: []string{"Violations"},
+		context:  []string{"Plans in which it could fail", "Largest share of a time bound"},
+	}, {
+		// The page shows all of these totals.
+		labels:  []string{"Extent"},
+		context: []string{""},
+	}}},
+	{"profiles.txt", "Simulated", []tableSpec{{
+		// This overview is derived from the next table.
+		labels:  []string{"Fresh / aged cluster"},
+		context: []string{"Plain UDP", "Serf", "ckit", "dskit"},
+	}, {
+		labels: []string{"Experiment"},
+		comparisons: []comparison{
+			cost("detection, s", "Detection, v0.7.0, s", "Detection, this library, s"),
+			cost("false positives", "False positives in all runs, v0.7.0", "False positives in all runs, this library"),
+			cost("unsent packets", "Unsent packets, v0.7.0", "Unsent packets, this library"),
+		},
+		failures: []string{"Goal"},
+		context:  []string{"Ratio"},
+	}}},
+	{"hosts.txt", "Real", []tableSpec{{
+		labels: []string{"Scenario"},
+		comparisons: []comparison{
+			cost("detection, s", "Detection, reference, s", "Detection, this library, s"),
+			cost("false positives", "False positives, reference", "False positives, this library"),
+			cost("log lines per node", "Log lines per node, reference", "Log lines per node, this library"),
+			cost("log lines per node in the last minute",
+				"Log lines per node in the last minute, reference", "Log lines per node in the last minute, this library"),
+			cost("dials per node per second until the detection",
+				"Dials until the detection, reference", "Dials until the detection, this library"),
+			cost("dials per node per second in the last minute",
+				"Dials in the last minute, reference", "Dials in the last minute, this library"),
+		},
+		context: []string{"Ratio", "Runs"},
+	}, {
+		labels: []string{"Scenario"},
+		comparisons: []comparison{
+			cost("duration, s", "Duration, reference, s", "Duration, this library, s"),
+			cost("time to converge, s", "Time to converge afterward, reference, s", "Time to converge afterward, this library, s"),
+			cost("false positives", "False positives, reference", "False positives, this library"),
+		},
+		context: []string{"Runs"},
+	}}},
+	{"frontier.txt", "Simulated", []tableSpec{{
+		labels:           []string{"Configuration"},
+		hasRowPerLibrary: true,
+		comparisons: []comparison{
+			costByRow("time to first detection, median, s", "Time to first detection, median, s"),
+			costByRow("time to first detection, 99th percentile, s", "Time to first detection, 99th percentile, s"),
+			costByRow("false positives at healthy nodes", "False positives at healthy nodes"),
+			costByRow("false positives at nodes with held traffic", "False positives at nodes with held traffic"),
+			costByRow("idle packet traffic per node, bytes/s", "Idle packet traffic per node, bytes/s"),
+		},
+	}}},
+	{"scale.txt", "Simulated", []tableSpec{{
+		labels:      []string{"Scenario"},
+		metric:      "Metric",
+		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
+		context:     []string{"Mixed"},
+	}}},
+	{"data.txt", "Simulated", []tableSpec{{
+		labels: []string{"Scenario"},
+		comparisons: []comparison{
+			cost("median", "Without Reconcile", "With Reconcile"),
+			cost("worst run", "Without Reconcile", "Worst run"),
+		},
+		context: []string{"Runs"},
+	}}},
+	{"performance.txt", "Benchmark", []tableSpec{{
 		labels: []string{"Benchmark"},
 		comparisons: []comparison{
 			{"", "v0.7.0", "This library", benchmarkDirection},
@@ -180,7 +187,7 @@ var fileSpecs = []fileSpec{
 		},
 		context: []string{"Relative cost", "Grafana's fork", "Cost relative to the fork"},
 	}}},
-	{"idle.txt", []tableSpec{{
+	{"idle.txt", "Real", []tableSpec{{
 		labels:           []string{"Deployment of 64 nodes", "Implementation"},
 		hasRowPerLibrary: true,
 		alternatives:     []string{"bare sockets", "Grafana's fork"},
@@ -191,7 +198,7 @@ var fileSpecs = []fileSpec{
 		},
 		context: []string{"Relative CPU time of this library"},
 	}}},
-	{"hostile.txt", []tableSpec{{
+	{"hostile.txt", "Simulated", []tableSpec{{
 		labels: []string{"Input"},
 		metric: "Metric",
 		comparisons: []comparison{

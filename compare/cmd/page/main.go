@@ -2,8 +2,9 @@
 // updates the rows that README.md repeats. Run it in the compare directory after a measurement.
 //
 // The page shows selected rows (sections.go), and every recorded row in which this library is worse
-// than its reference (worse.go). The command must therefore understand all results: a file, table
-// or column that files.go does not describe is an error, and so is a value that it cannot compare.
+// than its reference (worse.go and worse_labels.go). The command must therefore understand all
+// results: a file, table or column that files.go does not describe is an error, and so is a value
+// that it cannot compare.
 package main
 
 import (

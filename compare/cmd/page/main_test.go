@@ -3,7 +3,9 @@ package main
 // This file checks that the committed pages have been generated from the committed results.
 
 import (
+	"maps"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,4 +20,20 @@ func TestPagesAreUpToDate(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, string(have), "%s is out of date: run make page", path)
 	}
+}
+
+func TestWorseLabelsCoverExactlyTheWorseResults(t *testing.T) {
+	files, err := readResults(os.DirFS("../../results"), fileSpecs)
+	require.NoError(t, err)
+	var recorded []string
+	for _, f := range files {
+		results, err := f.worseResults()
+		require.NoError(t, err)
+		for _, r := range results {
+			if !slices.Contains(recorded, repeatedResults[r.label]) {
+				recorded = append(recorded, r.label)
+			}
+		}
+	}
+	require.ElementsMatch(t, recorded, slices.Collect(maps.Keys(worseLabels)), "update worse_labels.go")
 }

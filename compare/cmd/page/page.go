@@ -1,9 +1,9 @@
 package main
 
-// This file renders the page, and updates the README's table from it.
+// This file renders the page.
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -24,7 +24,14 @@ type section struct {
 	table   int    // the index of the table in that file
 	columns []column
 	rows    []rowSelector // if empty, the section shows all rows with their own labels
+
+	// worseText is set if the file's worse results get a table in this section, instead of rows in
+	// the page's last table. It is the paragraph above that table.
+	worseText string
 }
+
+// shows reports whether the section takes its rows from f.
+func (s section) shows(f resultFile) bool { return s.file == f.spec.name }
 
 // column is a column of the page: its title, and its name in the results file.
 type column struct{ title, source string }
@@ -42,12 +49,13 @@ func renderPage(files []resultFile, sections []section) (string, error) {
 		fmt.Fprintf(&b, "\n%s\n", wrap(paragraph))
 	}
 	for _, f := range files {
-		if !slices.ContainsFunc(sections, func(s section) bool { return s.file == f.name }) {
-			return "", fmt.Errorf("no section shows %s, so the page would not say how it was recorded", f.name)
+		if !slices.ContainsFunc(sections, func(s section) bool { return s.shows(f) }) {
+			return "", fmt.Errorf("no section shows %s, so the page would not say how it was recorded", f.spec.name)
 		}
 	}
+	remaining := slices.Clone(files) // the files whose worse results no section shows
 	for _, s := range sections {
-		i := slices.IndexFunc(files, func(f resultFile) bool { return f.name == s.file })
+		i := slices.IndexFunc(files, s.shows)
 		if i < 0 {
 			return "", fmt.Errorf("section %q: unknown results file %s", s.title, s.file)
 		}
@@ -55,9 +63,17 @@ func renderPage(files []resultFile, sections []section) (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("section %q: %s: %w", s.title, s.file, err)
 		}
+		if s.worseText != "" {
+			worse, err := renderWorse(files[i : i+1])
+			if err != nil {
+				return "", err
+			}
+			text += fmt.Sprintf("\n%s\n\n%s", wrap(s.worseText), worse)
+			remaining = slices.DeleteFunc(remaining, s.shows)
+		}
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n%s\n%s\n", s.title, wrap(s.text), text, wrap(files[i].describe(shared)))
 	}
-	worse, err := renderWorse(files)
+	worse, err := renderWorse(remaining)
 	if err != nil {
 		return "", err
 	}
@@ -135,21 +151,33 @@ func (s section) render(t table) (string, error) {
 	return report.Table(1, rows...), nil
 }
 
-// renderWorse returns the table of the worse results of all files.
+// renderWorse returns the table of the worse results of some files. If there are several files, its
+// first column links to them.
 func renderWorse(files []resultFile) (string, error) {
-	rows := [][]string{{"Results", "Scenario and metric", "Reference", "This library"}}
+	rows := [][]string{{"Source", "Scenario and metric", "Reference", "This library"}}
+	isShown := map[string]bool{}
 	for _, f := range files {
 		results, err := f.worseResults()
 		if err != nil {
 			return "", err
 		}
-		link := fmt.Sprintf("[%s](../../compare/results/%s)", strings.TrimSuffix(f.name, ".txt"), f.name)
+		link := fmt.Sprintf("[%s](../../compare/results/%s)", f.spec.method, f.spec.name)
 		for _, r := range results {
-			rows = append(rows, []string{link, r.label, r.reference, r.ours})
+			if original, isRepeat := repeatedResults[r.label]; isRepeat && isShown[original] {
+				continue
+			}
+			isShown[r.label] = true
+			rows = append(rows, []string{link, cmp.Or(worseLabels[r.label], r.label), r.reference, r.ours})
 			link = ""
 		}
 	}
-	return report.Table(2, rows...), nil
+	if len(files) > 1 {
+		return report.Table(2, rows...), nil
+	}
+	for i := range rows {
+		rows[i] = rows[i][1:]
+	}
+	return report.Table(1, rows...), nil
 }
 
 // findRow returns the row that matches pattern. It is an error if none or several do.
@@ -181,29 +209,4 @@ func wrap(paragraph string) string {
 		}
 	}
 	return strings.Join(lines, "\n")
-}
-
-// readmeHeader begins the README's table of figures. Its columns are the first columns of the
-// page's first table.
-const readmeHeader = "| Scenario and metric | hashicorp v0.7.0 | This library | v0.7.0, tuned |\n|---|---:|---:|---:|\n"
-
-// updateReadme replaces each row of the README's table with the row that has the same label in the
-// page's first table.
-func updateReadme(readme, page string) (string, error) {
-	before, rest, found := strings.Cut(readme, readmeHeader)
-	if !found {
-		return "", errors.New("README.md does not have the table of figures")
-	}
-	oldRows, after, _ := strings.Cut(rest, "\n\n")
-	pageRows := parseTables(page)[0].rows
-	var b strings.Builder
-	for line := range strings.Lines(oldRows) {
-		cells := splitRow(line)
-		source, err := findRow(pageRows, "^"+regexp.QuoteMeta(cells[0]+" | "))
-		if err != nil {
-			return "", fmt.Errorf("README.md: %w", err)
-		}
-		fmt.Fprintf(&b, "| %s |\n", strings.Join(source[:min(len(cells), len(source))], " | "))
-	}
-	return before + readmeHeader + b.String() + "\n" + after, nil
 }

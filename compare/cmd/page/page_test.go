@@ -15,9 +15,9 @@ func madeAt(commit string) string {
 	return "Made by `make x` on 2026-01-02 at commit " + commit + ", with Go 1.26.8 and m v0.7.0 on Chip, 2 cores, linux/amd64.\n\n"
 }
 
-// pageFor returns the page for some results files, which have their real descriptions. Its sections
-// do not show any values, so a value on the page comes from the table of worse results.
-func pageFor(texts map[string]string) (string, error) {
+// readTexts reads some results files, which have their real descriptions, and returns a section for
+// each. The sections do not show any values, so a value on the page is a worse result.
+func readTexts(texts map[string]string) ([]resultFile, []section, error) {
 	dir := fstest.MapFS{}
 	for name, text := range texts {
 		dir[name] = &fstest.MapFile{Data: []byte(text)}
@@ -28,10 +28,25 @@ func pageFor(texts map[string]string) (string, error) {
 		sections = append(sections, section{title: spec.name, file: spec.name})
 	}
 	files, err := readResults(dir, specs)
+	return files, sections, err
+}
+
+// pageFor returns the page for some results files.
+func pageFor(texts map[string]string) (string, error) {
+	files, sections, err := readTexts(texts)
 	if err != nil {
 		return "", err
 	}
 	return renderPage(files, sections)
+}
+
+// worseRows returns the rows of the page's last table, without their links.
+func worseRows(page string) (rows []string) {
+	tables := parseTables(page)
+	for _, cells := range tables[len(tables)-1].rows {
+		rows = append(rows, strings.Join(cells[len(cells)-3:], " | "))
+	}
+	return rows
 }
 
 // The headers of some results files, which the tests follow with rows.
@@ -43,6 +58,11 @@ const (
 	profilesHeaders   = "| Fresh / aged cluster | Plain UDP | Serf | ckit | dskit |\n|---|\n\n" +
 		"| Experiment | Detection, v0.7.0, s | Detection, this library, s | Ratio | False positives in all runs, v0.7.0 | " +
 		"False positives in all runs, this library | Unsent packets, v0.7.0 | Unsent packets, this library | Goal |\n|---|\n"
+	detectorHeader = "| Scenario | Metric | v0.7.0 | This library | Mixed | v0.7.0, tuned |\n|---|\n"
+	frontierHeader = "| Configuration | Time to first detection, median, s | Time to first detection, 99th percentile, s | " +
+		"False positives at healthy nodes | False positives at nodes with held traffic | Idle packet traffic per node, bytes/s |\n|---|\n"
+	searchHeaders = "| Check | Plans in which it could fail | Violations | Largest share of a time bound |\n|---|\n" +
+		"| Accuracy | 20% | 1 |  |\n| Not worse than v0.7.0 | 100% | 2 |  |\n\n| Extent |  |\n|---|\n"
 	kernelHeaders = "| Fault | Duration | False positives, v0.7.0 | False positives, this library | " +
 		"Time to converge, v0.7.0 | Time to converge, this library | Timer delay |\n|---|\n\n" +
 		"|  | Kills | Median | Maximum |\n|---|\n\n" +
@@ -132,6 +152,19 @@ A run failed: kill, here, seed 3: panic
 | met | 5 | 5 | 1 | 2 | 0 | 0 | 0 |  |
 | not met | 5 | 5 | 1 | 2 | 1 | 0 | 0 | missed |
 `, []string{"not met: goal |  | missed"}},
+		{"search.txt", searchHeaders, []string{
+			"Accuracy: violations |  | 1",
+			"Not worse than v0.7.0: violations |  | 2",
+		}},
+		{"search.txt", searchHeaders + `
+- seed 1 is worse in false positives: [0 5 1], but [0 0 0] with v0.7.0
+    go run ./sim/cmd/search -seed 1000000
+- seed 2 is worse in bytes: [1e+03 1e+03], but [200 400] with v0.7.0
+`, []string{
+			"Accuracy: violations |  | 1",
+			"seed 1, compared with v0.7.0: false positives | 0 | 1 (5)",
+			"seed 2, compared with v0.7.0: bytes | 300 (400) | 1000",
+		}},
 		{"kernel.txt", kernelHeaders + `
 | Stall | 5 s | 10 → 10 | 4 → 4 | 300 → 300 | 300 → 400 | 9 → 9 | 9 → 9 |
 
@@ -144,13 +177,7 @@ A run failed: kill, here, seed 3: panic
 		t.Run(c.file, func(t *testing.T) {
 			page, err := pageFor(map[string]string{c.file: madeAt("abc") + c.text})
 			require.NoError(t, err)
-			_, table, _ := strings.Cut(page, "| Reference | This library |\n|---|---|--:|--:|\n")
-			var have []string
-			for line := range strings.Lines(table) {
-				_, row, _ := strings.Cut(line[1:], " | ")
-				have = append(have, strings.TrimSuffix(row, " |\n"))
-			}
-			require.Equal(t, c.want, have)
+			require.Equal(t, c.want, worseRows(page))
 		})
 	}
 }
@@ -170,6 +197,7 @@ func TestPageRejectsWhatItDoesNotUnderstand(t *testing.T) {
 		{"hostile.txt", hostileHeader + "| a | 1 B | heap | 1 B | 1 B; crashed |  |  |", `unknown note "crashed"`},
 		{"performance.txt", performanceHeader + "| Receive packets per second | 1 | 1 |  |  |  |  |", "unknown metric"},
 		{"performance.txt", performanceHeader + "| Receive a | 1 | 1 |  | 5 |  |  |", "does not have the form"},
+		{"search.txt", searchHeaders + "- seed 1 is worse in every way", "unknown line"},
 		{"idle.txt", idleHeader + "| one | ours | 1 ms | 1 | 1 |  |", "unknown implementation"},
 		{"idle.txt", idleHeader + "| one | this library | 1 ms | 1 | 1 |  |", `reference row "one, v0.7.0" is missing`},
 	} {
@@ -192,12 +220,54 @@ func TestPageNamesACommitOnceOnlyIfAllTablesShareIt(t *testing.T) {
 	require.Regexp(t, `(?s)## scale.txt.*at commit abc123\..*## idle.txt.*at commit def456\.`, page)
 }
 
-func TestReadmeTakesItsFiguresFromThePage(t *testing.T) {
-	const page = "|  | a | b | c | d |\n|---|\n| Crash (one) | 1 | 2 | 3 | 4 |\n| Split | 5 | 6 | 7 | 8 |\n"
-	readme, err := updateReadme("Before\n\n"+readmeHeader+"| Crash (one) | 9 | 9 | 9 |\n\nAfter\n", page)
-	require.NoError(t, err)
-	require.Equal(t, "Before\n\n"+readmeHeader+"| Crash (one) | 1 | 2 | 3 |\n\nAfter\n", readme)
+func TestPageShowsARepeatedResultOnlyIfTheOriginalIsNotWorse(t *testing.T) {
+	const frontier = frontierHeader + `
+| v0.7.0, SuspicionMult 4, ProbeInterval 1s | 1 | 1 | 0 | 0 | 80 |
+| This library, SuspicionMult 4, ProbeInterval 1s | 1 | 1 | 0 | 0 | 99 |
+`
+	for ours, want := range map[string]string{
+		"95": "128 idle nodes: packet traffic per node, bytes/s | 81 | 95",
+		"81": "This library, SuspicionMult 4, ProbeInterval 1s: idle packet traffic per node, bytes/s | 80 | 99",
+	} {
+		page, err := pageFor(map[string]string{
+			"detector.txt": madeAt("abc") + detectorHeader + "| Idle cluster, N=128 | packet traffic per node, bytes/s | 81 | " + ours + " |  |  |\n",
+			"frontier.txt": madeAt("abc") + frontier,
+		})
+		require.NoError(t, err)
+		require.Equal(t, []string{want}, worseRows(page))
+	}
+}
 
-	_, err = updateReadme(readmeHeader+"| Invented | 9 | 9 | 9 |\n\n", page)
-	require.ErrorContains(t, err, "0 rows match")
+func TestPageMovesWorseResultsToTheSectionThatHasATableForThem(t *testing.T) {
+	files, sections, err := readTexts(map[string]string{
+		"scale.txt":   madeAt("abc") + scaleHeader + "| split | time to converge | 1 s | 2 s |  |\n",
+		"idle.txt":    madeAt("abc") + idleHeader,
+		"hostile.txt": madeAt("abc") + hostileHeader + "| bomb | 1 B | heap | 1 B | 2 B |  |  |\n",
+	})
+	require.NoError(t, err)
+	sections[len(sections)-1].worseText = "Worse input:"
+	page, err := renderPage(files, sections)
+	require.NoError(t, err)
+	require.Regexp(t, `(?s)## hostile.txt.*Worse input:.*\n\| bomb: heap \| 1 B \| 2 B \|\n.*## `+worseTitle, page)
+	require.Equal(t, []string{"split: time to converge | 1 s | 2 s"}, worseRows(page))
+}
+
+func TestReadmeTakesItsFiguresFromThePage(t *testing.T) {
+	const page = "|  | a | b | c |\n|---|\n| Crash (one) | 1 | 2 | 3 |\n\n" +
+		"|  | d |\n|---|\n| Crash (one) | 4 |\n| Twice | 5 |\n| Twice | 6 |\n"
+	readmeWith := func(first, second string) string {
+		const otherTable = "| x | a |\n|---|\n| Crash (one) | 9 |\n"
+		return otherTable + readmeHeading + "\n| Fault | c | a |\n|---|\n" + first + "\n\nText\n\n" +
+			"| Metric | d |\n|---|\n" + second + "\n\n## Next\n\n" + otherTable
+	}
+	readme, err := updateReadme(readmeWith("| Crash (one) | 9 | 9 |", "| Crash (one) | 9 |"), page)
+	require.NoError(t, err)
+	require.Equal(t, readmeWith("| Crash (one) | 3 | 1 |", "| Crash (one) | 4 |"), readme)
+
+	_, err = updateReadme(readmeWith("| Invented | 9 | 9 |", ""), page)
+	require.ErrorContains(t, err, `0 rows of the page have the label "Invented"`)
+	_, err = updateReadme(readmeWith("", "| Twice | 9 |"), page)
+	require.ErrorContains(t, err, `2 rows of the page have the label "Twice"`)
+	_, err = updateReadme("# Title\n", page)
+	require.ErrorContains(t, err, "does not have the section")
 }

@@ -13,10 +13,11 @@ import (
 
 // resultFile is the content of a results file.
 type resultFile struct {
-	name string
+	spec fileSpec
 	provenance
-	tables   []table
-	failures []string // the lines that match failureLine
+	tables     []table
+	failures   []string // the lines that match failureLine
+	worsePlans []string // the lines that match worsePlanLine
 }
 
 // provenance is the first line of a results file.
@@ -83,7 +84,7 @@ func parseFile(text string, spec fileSpec) (resultFile, error) {
 		return resultFile{}, errors.New("the first line does not name the command, the commit and the machine")
 	}
 	file := resultFile{
-		name:       spec.name,
+		spec:       spec,
 		provenance: provenance{command: m[1], commit: m[2], platform: m[3] + " " + m[4], remarks: m[5]},
 		tables:     parseTables(text),
 	}
@@ -99,6 +100,9 @@ func parseFile(text string, spec fileSpec) (resultFile, error) {
 	for line := range strings.Lines(text) {
 		if failureLine.MatchString(line) {
 			file.failures = append(file.failures, strings.TrimSpace(strings.TrimPrefix(line, "- ")))
+		}
+		if worsePlanLine.MatchString(line) {
+			file.worsePlans = append(file.worsePlans, strings.TrimSpace(line))
 		}
 	}
 	return file, nil

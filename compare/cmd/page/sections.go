@@ -5,43 +5,69 @@ package main
 
 // intro holds the paragraphs that precede the first table.
 var intro = []string{
-	"Each table compares this library with github.com/hashicorp/memberlist v0.7.0, or with " +
-		"the alternatives that it names. The tables show selected rows of " +
-		"[compare/results](../../compare/results), but [the last one](#worse-results) has every " +
-		"row in which this library is more than 10% worse. " +
+	"The tables compare this library with github.com/hashicorp/memberlist v0.7.0, using the " +
+		"LAN preset unless they say otherwise. They show selected rows of " +
+		"[compare/results](../../compare/results), and all [worse results](#worse-results). " +
 		"[compare/README.md](../../compare/README.md) explains how to repeat them.",
-	"In the simulations, a figure is the median of its runs, followed by the worst run in " +
-		"parentheses if that differs; percentiles are taken over the samples of all runs. A " +
-		"*false positive* is a report that a member is dead although it is running and reachable. " +
-		"A cluster has *converged* when every node lists exactly the running nodes. *Never* means " +
-		"not within the experiment's time limit. The host of a *crashed* process refuses " +
-		"connections, whereas a *vanished* host or failed machine drops everything silently.",
-	"*Held traffic* is the simulated fault of the Lifeguard paper: a node's packets and streams wait " +
-		"while its timers keep running, so it accuses healthy peers. A [stopped " +
-		"process](#real-faults) does not, because its timers stop too. Under the [host " +
-		"profiles](#inside-applications), the fault also delays this library's timers, but not those " +
-		"of v0.7.0.",
+	"A figure is the median of its runs, and a figure in parentheses is the worst run; " +
+		"percentiles are taken over the samples of all runs. A *false positive* is one node's " +
+		"report that a running member without a fault is dead. A cluster has *converged* when " +
+		"every node lists exactly the running nodes. *Never* means not within the experiment's " +
+		"time limit. The host of a *crashed* process refuses connections, whereas a *vanished* " +
+		"host or failed machine drops everything silently.",
+	"Simulations run in virtual time, and count traffic as it is sent, without IP, UDP and " +
+		"TCP headers. *Held traffic* simulates the fault of the Lifeguard paper: a node's " +
+		"packets and streams wait while its timers keep running, so it accuses healthy peers. A " +
+		"[stopped process](#real-faults) rarely does, because its timers stop too. Under the " +
+		"[host profiles](#inside-applications), held traffic also delays this library's timers, " +
+		"but not those of v0.7.0.",
 }
 
 // The heading and the introduction of the table of worse results.
 const (
 	worseTitle = "Worse results"
 	worseText  = "Every recorded row in which this library's median or worst run is more than 10% worse " +
-		"than the reference, however small the absolute difference, and every failed check. The " +
-		"reference is v0.7.0, or Grafana's fork for real dskit. Mixed clusters and the tuned v0.7.0 " +
-		"are not compared here. [Costs](costs.md) explains the differences that matter most."
+		"than the reference, however small the absolute difference, and every failed check. " +
+		"[Hostile input](#hostile-input) has its own table. The reference is v0.7.0, or " +
+		"Grafana's fork for real dskit. Mixed clusters and the tuned v0.7.0 are not compared. " +
+		"[Costs](costs.md) lists what matters to users."
 )
 
 var libraryColumns = []column{{"hashicorp v0.7.0", "v0.7.0"}, {"This library", "This library"}}
 
-// sections lists the tables in page order. README.md repeats some rows of the first table.
+// sections lists the tables in page order. README.md repeats some rows of the first two.
 var sections = []section{
 	{
+		title: "Real faults",
+		text: "Each library has one run with 24 processes, each in its own network namespace, and " +
+			"both get the same faults at the same time. False positives count once the member has " +
+			"been running and reachable for 2 s. The time to converge runs from the end of the " +
+			"fault, and its limit is 45 s.",
+		file: "kernel.txt",
+		columns: []column{
+			{"False positives, v0.7.0", "False positives, v0.7.0"},
+			{"False positives, this library", "False positives, this library"},
+			{"Time to converge, v0.7.0", "Time to converge, v0.7.0"},
+			{"Time to converge, this library", "Time to converge, this library"},
+		},
+		rows: []rowSelector{
+			{"Random faults, one after another, for 2 min", `^Random faults \| 120 s`},
+			{"The cluster is split in half for 90 s", `^Cluster split in half \| 90 s`},
+			{"1 node is isolated for 90 s", `^1 node isolated \| 90 s`},
+			{"8 processes are killed, 2 s apart; timed from 2 s after the last", `^8 nodes killed in sequence`},
+			{"4 processes are killed, and restart at new addresses", `^4 nodes restarted`},
+			{"16 processes are stopped (SIGSTOP) for 40 s", `^16 nodes stalled \| 40 s`},
+			{"4 nodes lose their network interface for 30 s", `^4 network interfaces`},
+			{"25% packet loss for 30 s", `^25% packet loss`},
+		},
+	},
+	{
 		title: "Failure detection",
-		text: "The LAN preset on a simulated network in virtual time. *Tuned*: every node rejoins three " +
-			"seeds every 30 s, with `DeadNodeReclaimTime` 1 s and `SuspicionMult` 10. *Mixed*: every " +
-			"second node runs v0.7.0. A sole survivor is a case of its own, because no peer can " +
-			"confirm its suspicions.",
+		text: "Simulated. *Tuned*: every node rejoins three seeds every 30 s, with " +
+			"`DeadNodeReclaimTime` 1 s and `SuspicionMult` 10. *Mixed*: every second node runs " +
+			"v0.7.0. A sole survivor is a case of its own, because no peer can confirm its " +
+			"suspicions. The saving in stream traffic is lost with an `AliveDelegate`, because the " +
+			"periodic exchange is then a full push/pull.",
 		file: "detector.txt",
 		columns: []column{
 			{"hashicorp v0.7.0", "v0.7.0"},
@@ -51,14 +77,16 @@ var sections = []section{
 		},
 		rows: []rowSelector{
 			{"1 of 128 nodes crashes: time to first detection, median", `^One node crashes, .*first detection, median`},
-			{"1 of 128 nodes crashes: time to first detection, 99th percentile", `^One node crashes, .*first detection, 99th`},
-			{"The traffic of 32 of 128 nodes is held for 33 s at a time: `NotifyLeave` calls about healthy nodes", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
-			{"1 of 128 nodes is repeatedly isolated: false positives", `^One node is isolated .* 5 times.*\| false positives`},
+			{"The same, 99th percentile", `^One node crashes, .*first detection, 99th`},
+			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
+			{"1 of 128 nodes is isolated for 20 s, 5 times: false positives, including its own", `^One node is isolated .* 5 times.*\| false positives`},
+			{"A firewall isolates a random one of 5 nodes for 5 to 60 s, 20 times: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
+			{"The same: wrong member list entries at the end", `^A firewall .*, N=5 \| wrong`},
 			{"64 nodes split in half for 2 min: time to converge once the network heals", `^The cluster is split in half for 120 s`},
-			{"256 nodes, churn with new addresses: wrong member list entries 30 s later", `^Churn.*\| wrong member list entries 30 s`},
+			{"20 of 256 nodes leave or crash, and 13 return at new addresses: wrong member list entries 30 s later", `^Churn.*\| wrong member list entries 30 s`},
 			{"4 of 5 processes crash simultaneously: time until the survivor has detected all", `^All processes but one crash, N=5 \| time until the survivor`},
 			{"4 of 5 machines fail: time until the survivor has detected all", `^All machines but one fail, N=5 \| time until the survivor`},
-			{"9 of 10 machines fail: time until the survivor has detected all", `^All machines but one fail, N=10 \| time until the survivor`},
+			{"The same with 9 of 10 machines", `^All machines but one fail, N=10 \| time until the survivor`},
 			{"2 of 3 machines fail: time to first detection", `^All machines but one fail, N=3 \| time to first`},
 			{"128 nodes, 25% packet loss: packet traffic per node, bytes/s", `^25% packet loss.*\| packet traffic`},
 			{"128 idle nodes: packet traffic per node, bytes/s", `^Idle cluster.*\| packet traffic`},
@@ -67,19 +95,18 @@ var sections = []section{
 	},
 	{
 		title: "Mass failures",
-		text: "In a simulated cluster of 40 nodes, 20 hosts vanish at once, so many suspicions run " +
-			"concurrently. The time runs until all healthy nodes have removed all of them. The nodes " +
-			"use plain UDP and the LAN preset, except in the rows that name a [host " +
-			"profile](#inside-applications).",
+		text: "In a simulated cluster of 40 nodes, 20 hosts vanish at once. The time runs until all " +
+			"healthy nodes have removed all of them. The [host profile](#inside-applications) is " +
+			"Plain UDP unless the row names another.",
 		file:    "detector.txt",
 		columns: libraryColumns,
 		rows: []rowSelector{
 			{"Healthy network: time", `^Plain UDP: half of the hosts vanish, .*\| time`},
 			{"Round trips of 1.2 s: time", `^Plain UDP: half .* round trip.*\| time`},
-			{"Round trips of 1.2 s: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
+			{"The same: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
 			{"All traffic is held for up to 1.2 s at a time: time", `^Plain UDP: half .* the others is held.*\| time`},
 			{"The traffic of 5 survivors is held for 16 s at a time: time", `^Plain UDP: half .* 5 others is held.*\| time`},
-			{"The traffic of 5 survivors is held for 16 s at a time: traffic per survivor afterward, bytes/s", `^Plain UDP: half .* 5 others is held.*\| packet and stream traffic`},
+			{"The same: traffic per survivor after the removal, bytes/s", `^Plain UDP: half .* 5 others is held.*\| packet and stream traffic`},
 			{"ckit: time", `^ckit: half .*\| time`},
 			{"dskit: time", `^dskit: half .*\| time`},
 			{"dskit: false positives", `^dskit: half .*\| false positives`},
@@ -88,9 +115,10 @@ var sections = []section{
 	{
 		title: "Guarantees",
 		text: "The search checks [the guarantees](guarantees.md) in random plans, each of which " +
-			"combines a cluster of 2 to 64 nodes, a network, an application and a few faults. It also " +
-			"runs each plan with v0.7.0 and with a baseline commit of this library, and counts a " +
-			"result that is several times worse, unless it is a known cost.",
+			"combines a simulated cluster of 2 to 64 nodes, a network, an application and a few " +
+			"faults. It also runs each plan with v0.7.0 and with a baseline commit, and counts a " +
+			"result that is several times worse, unless it is a known cost. Each check should be " +
+			"able to fail in 10% of the plans; below 5%, the search fails.",
 		file:  "search.txt",
 		table: 1,
 		columns: []column{
@@ -99,13 +127,13 @@ var sections = []section{
 	},
 	{
 		title: "Inside applications",
-		text: "A few hosts vanish from a small simulated cluster, often during another fault. *Host " +
-			"profiles* model the transport, timing and delegates of an application; Serf runs with " +
-			"Consul's merge rule. Each ratio is this library's median time until all healthy nodes " +
-			"have removed the failed nodes, divided by the median of v0.7.0. A cell gives a fresh " +
-			"cluster, and then an *aged* cluster that has lost 300 workers. The goal is at most 1.1, " +
-			"or 2 if all traffic is held, without false positives among healthy nodes. Packet loss under " +
-			"ckit and dskit, and no-streams under dskit, get the larger number of runs.",
+		text: "*Host profiles* simulate the transport, timing and delegates of an application; Serf " +
+			"runs with Consul's merge rule, and ckit and dskit probe every 5 s. Unless the row says " +
+			"otherwise, 1 of 6 hosts vanishes. Each ratio is this library's median time until all " +
+			"healthy nodes have removed the failed nodes, divided by the median of v0.7.0. A cell " +
+			"gives a fresh cluster, and then an *aged* cluster that has lost 300 workers. The goal " +
+			"is at most 1.1, or 2 if all traffic is held, without false positives among healthy " +
+			"nodes. The most variable scenarios get the larger number of runs.",
 		file: "profiles.txt",
 		columns: []column{
 			{"Plain UDP", "Plain UDP"},
@@ -114,19 +142,19 @@ var sections = []section{
 			{"dskit", "dskit"},
 		},
 		rows: []rowSelector{
-			{"crash: 1 of 6 processes crashes", `^Ratio for crash:`},
-			{"vanish-1: 1 of 6 hosts vanishes", `^Ratio for vanish-1:`},
-			{"vanish-3: 3 of 6 hosts vanish", `^Ratio for vanish-3:`},
-			{"vanish-4: 4 of 12 hosts vanish", `^Ratio for vanish-4:`},
-			{"leave: 1 of 6 hosts vanishes after another has left", `^Ratio for leave:`},
-			{"split: 1 of 8 hosts vanishes while 3 are partitioned off", `^Ratio for split:`},
-			{"cut: 1 of 6 hosts vanishes while a link is cut", `^Ratio for cut:`},
-			{"deaf: 1 of 6 hosts vanishes while another receives nothing", `^Ratio for deaf:`},
-			{"no-streams: 1 of 6 hosts vanishes while another cannot connect", `^Ratio for no-streams:`},
-			{"stall: 1 of 6 hosts vanishes while another's traffic is held for 16 s at a time", `^Ratio for stall:`},
-			{"loss: 1 of 6 hosts vanishes during 25% packet loss", `^Ratio for loss:`},
-			{"busy: 1 of 5 processes crashes while all traffic is held for half of each second", `^Ratio for busy:`},
-			{"no-udp: 1 of 6 hosts vanishes after 25% loss, with UDP blocked and all traffic held briefly", `^Ratio for no-udp:`},
+			{"1 of 6 processes crashes", `^Ratio for crash:`},
+			{"1 of 6 hosts vanishes", `^Ratio for vanish-1:`},
+			{"3 of 6 hosts vanish", `^Ratio for vanish-3:`},
+			{"4 of 12 hosts vanish", `^Ratio for vanish-4:`},
+			{"After another has left", `^Ratio for leave:`},
+			{"1 of 8 hosts vanishes while 3 are partitioned off", `^Ratio for split:`},
+			{"While a link is cut", `^Ratio for cut:`},
+			{"While another receives nothing", `^Ratio for deaf:`},
+			{"While another cannot open connections", `^Ratio for no-streams:`},
+			{"While another's traffic is held for 16 s at a time", `^Ratio for stall:`},
+			{"During 25% packet loss", `^Ratio for loss:`},
+			{"1 of 5 processes crashes while all traffic is held for half of each second", `^Ratio for busy:`},
+			{"After 25% loss, with UDP blocked and all traffic held briefly", `^Ratio for no-udp:`},
 			{"False positives in all runs, v0.7.0", `^v0.7.0: false positives`},
 			{"False positives in all runs, this library", `^This library: false positives`},
 		},
@@ -134,11 +162,10 @@ var sections = []section{
 	{
 		title: "Real ckit and dskit",
 		text: "This checks the host profiles against processes that import ckit or dskit, each in its " +
-			"own network namespace. The *reference* is v0.7.0 for ckit, and Grafana's fork for dskit. " +
-			"The ckit nodes rejoin their peers every minute, and the dskit nodes write a heartbeat " +
-			"every 5 s. Detection lasts until no survivor lists a vanished host; member lists are " +
-			"polled twice per second. False positives are summed over the runs, and the times give " +
-			"the median and the worst run.",
+			"own network namespace. The *reference* is v0.7.0 for ckit, and Grafana's fork for " +
+			"dskit. The ckit nodes rejoin their peers every minute, and the dskit nodes write a " +
+			"heartbeat every 5 s. Detection lasts until no survivor lists a vanished host; member " +
+			"lists are polled twice per second. False positives are summed over the runs.",
 		file: "hosts.txt",
 		columns: []column{
 			{"Detection, reference, s", "Detection, reference, s"},
@@ -171,14 +198,13 @@ var sections = []section{
 	},
 	{
 		title: "Faster detection",
-		text: "A simulated cluster of 128 nodes with different failure detector settings. Detection " +
-			"times run from a crash to its first report. The false positives are about healthy nodes, " +
-			"summed over six scenarios in which the traffic of 16 or 32 other nodes is held for 2 to 33 s at a time, " +
-			"and split by the kind of node that reports them.",
+		text: "A simulated cluster of 128 nodes. The detection times come from 12 crashes. The false " +
+			"positives are summed over six scenarios in which the traffic of 16 or 32 nodes is held " +
+			"for 2 to 33 s at a time, and split by the kind of node that reports them.",
 		file: "frontier.txt",
 		columns: []column{
 			{"Time to first detection, median, s", "Time to first detection, median, s"},
-			{"Time to first detection, 99th percentile, s", "Time to first detection, 99th percentile, s"},
+			{"99th percentile, s", "Time to first detection, 99th percentile, s"},
 			{"False positives at healthy nodes", "False positives at healthy nodes"},
 			{"False positives at nodes with held traffic", "False positives at nodes with held traffic"},
 			{"Idle packet traffic per node, bytes/s", "Idle packet traffic per node, bytes/s"},
@@ -192,43 +218,42 @@ var sections = []section{
 	},
 	{
 		title: "Large clusters",
-		text: "The LAN preset on a simulated network in virtual time; no recorded cluster on real " +
-			"sockets has more than 64 nodes. Work takes no time, except that *CPU-limited* nodes " +
-			"share two simulated CPUs that are just fast enough, and the clusters of 1,250 and 5,000 " +
-			"have one per 50 nodes. The heap includes each node's fixed cost and its simulated " +
-			"sockets. *Left out*: v0.7.0 takes too long to simulate, or lacks the feature. Only the " +
-			"scenario with half the CPU has more than one run.",
+		text: "Simulated; no recorded cluster on real sockets has more than 64 nodes. Work takes no " +
+			"time, except that *CPU-limited* nodes share two simulated CPUs that are just fast " +
+			"enough, and the clusters of 1,250 and 5,000 have one per 50 nodes. The heap includes " +
+			"each node's fixed cost and its simulated sockets. *Left out*: v0.7.0 takes too long to " +
+			"simulate, or lacks the feature. Only the scenario with half the CPU has more than one " +
+			"run.",
 		file:    "scale.txt",
 		columns: libraryColumns,
 		rows: []rowSelector{
 			{"256 nodes join through one seed simultaneously: time to converge", `^All nodes join .*, N=256 \| time to converge`},
 			{"1,024 CPU-limited nodes join simultaneously: time to converge", `^Two CPUs .*, N=1024 \| time to converge`},
-			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time until traffic is back to idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
+			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time from then until traffic is back to idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
 			{"10 of 256 nodes crash, with half the CPU that they need: time until traffic is back to idle", `^Two CPUs at half .*\| time until traffic`},
 			{"1 of 1,250 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=1250 .*after the crash`},
 			{"5,000 nodes join simultaneously: time to converge", `^One CPU per 50 .*, N=5000 .*after the joins`},
 			{"1 of 5,000 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=5000 .*after the crash`},
-			{"128 nodes, 20 hours of random faults: false positives", `^20 hours .*false positives`},
+			{"128 nodes, 20 hours of random faults: false positives among nodes without a fault in the last minute", `^20 hours .*false positives`},
 			{"128 nodes, 50 broadcasts/s from one node: broadcasts that reach all nodes within 3 s", `^50 user broadcasts.*within 3 s`},
 			{"32 of 128 nodes crash simultaneously: broadcast deliveries missed in the next 8 s, per million", `^20 user broadcasts.*after a quarter`},
-			{"1 of 512 nodes misses a membership update: time until it is repaired, 99th percentile", `^48 nodes each miss .*, N=512 .*99th`},
+			{"48 of 512 nodes each miss a membership update: time until it is repaired, 99th percentile", `^48 nodes each miss .*, N=512 .*99th`},
 			{"128 idle nodes: heap per node for each member", `^Idle cluster, N=128`},
-			{"500 idle nodes: heap per node for each member", `^Idle cluster, N=500`},
+			{"The same with 500 nodes", `^Idle cluster, N=500`},
 			{"Push/pull of 10,000 members: traffic in both directions", `^Push/pull between`},
-			{"`ZoneSelection` with three zones: cross-zone traffic, relative to none", `^ZoneSelection.*cross-zone`},
-			{"`ZoneSelection` with three zones: broadcast latency, 99th percentile, relative to none", `^ZoneSelection.*99th`},
-			{"`ZoneSelection` with three zones: missed deliveries per million", `^ZoneSelection.*per million( \||$)`},
+			{"`ZoneSelection` with three zones of 32 nodes and 20 broadcasts/s: cross-zone traffic, relative to none", `^ZoneSelection.*cross-zone`},
+			{"The same: broadcast latency, 99th percentile, relative to none", `^ZoneSelection.*99th`},
+			{"The same: missed deliveries per million", `^ZoneSelection.*per million( \||$)`},
 			{"The same without `ZoneSelection`", `^ZoneSelection.*per million without`},
 		},
 	},
 	{
 		title: "Shared data",
-		text: "A [replicated map](../data.md#a-replicated-map) on 100 nodes of this library, with the " +
-			"LAN preset and encryption. Each node has a simulated link of 100 Mbit/s with a delay of " +
-			"about 0.25 ms. The times do not include CPU time or TCP slow start, so real clusters are " +
-			"slower. A repair is timed from the end of the outage, and traffic is what a node sends, " +
-			"without TCP and IP overhead. The first column is a single run, which is stopped after 30 " +
-			"s; the second is the median.",
+		text: "A [replicated map](../data.md#a-replicated-map) on 100 nodes of this library, with " +
+			"encryption. Each node has a simulated link of 100 Mbit/s with a delay of about 0.25 " +
+			"ms. The times do not include CPU time or TCP slow start, so real clusters are slower. " +
+			"A repair is timed from the end of the outage. The first column is a single run, which " +
+			"is stopped after 30 s.",
 		file: "data.txt",
 		columns: []column{
 			{"Without `Reconcile`", "Without Reconcile"},
@@ -238,32 +263,9 @@ var sections = []section{
 		},
 	},
 	{
-		title: "Real faults",
-		text: "24 processes of each library with the LAN preset, each in its own network namespace. " +
-			"Both clusters are subjected to the same faults at the same time, once. The time to " +
-			"converge is measured from the end of the fault, and its limit is 45 s.",
-		file: "kernel.txt",
-		columns: []column{
-			{"False positives, v0.7.0", "False positives, v0.7.0"},
-			{"False positives, this library", "False positives, this library"},
-			{"Time to converge, v0.7.0", "Time to converge, v0.7.0"},
-			{"Time to converge, this library", "Time to converge, this library"},
-		},
-		rows: []rowSelector{
-			{"24 nodes, random faults for 2 min", `^Random faults \| 120 s`},
-			{"24 nodes split in half for 90 s", `^Cluster split in half \| 90 s`},
-			{"1 of 24 nodes isolated for 90 s", `^1 node isolated \| 90 s`},
-			{"8 of 24 nodes are killed in sequence", `^8 nodes killed in sequence`},
-			{"4 of 24 nodes restart at new addresses", `^4 nodes restarted`},
-			{"16 of 24 nodes stall for 40 s", `^16 nodes stalled \| 40 s`},
-			{"4 of 24 nodes lose their network interface for 30 s", `^4 network interfaces`},
-			{"24 nodes, 50% packet loss for 30 s", `^50% packet loss`},
-		},
-	},
-	{
 		title: "CPU time and memory",
-		text: "Benchmarks of single operations. The times are CPU times. They and the allocations are " +
-			"measured for the whole process, and each figure is the median of a few short rounds.",
+		text: "Benchmarks of single operations, in a few short rounds. CPU times and allocations are " +
+			"measured for the whole process.",
 		file: "performance.txt",
 		columns: []column{
 			{"hashicorp v0.7.0", "v0.7.0"},
@@ -272,11 +274,11 @@ var sections = []section{
 			{"Allocations, v0.7.0 → this library", "Allocations"},
 		},
 		rows: []rowSelector{
-			{"Receive gossip with new updates, per update", `^Receive gossip with new updates, per update: plain`},
+			{"Receive uncompressed gossip, per new update", `^Receive gossip with new updates, per update: plain`},
 			{"Receive a ping and send the ack", `^Receive a ping and send the ack: default`},
-			{"Receive a ping and send the ack, without compression", `^Receive a ping and send the ack: plain`},
+			{"The same without compression", `^Receive a ping and send the ack: plain`},
 			{"Decrypt and deliver a user message of 1.4 KB", `^Decrypt .* deliver its user message: one key`},
-			{"Receive a push/pull of 10,000 members", `^Receive a push/pull of 10,000 members: plain`},
+			{"Serve an uncompressed push/pull of 10,000 known members", `^Receive a push/pull of 10,000 members: plain`},
 			{"Join a cluster of 10,000 members", `^Join a cluster`},
 			{"Fill a packet from a queue of 100,000 broadcasts", `^Fill a packet from a queue`},
 			{"`Members` with 10,000 members", `^.Members. with 10,000`},
@@ -291,14 +293,14 @@ var sections = []section{
 	},
 	{
 		title: "Idle clusters",
-		text: "64 idle nodes on loopback sockets, with the LAN preset; the simulations above measure " +
-			"idle traffic. The nodes start over about a second. Starting them together in one process " +
-			"would favor v0.7.0, whose nodes then share their wake-ups. *Bare sockets* is a Go " +
-			"program that only exchanges one ping and one ack per node per second. A `Delegate` is " +
-			"polled for broadcasts five times per second. A `Broadcaster` is not polled; v0.7.0 lacks " +
-			"it, and runs with a `Delegate` in that row. The last column is this library's CPU time " +
-			"divided by the row's, with the range over the rounds in parentheses. System calls are " +
-			"counted by strace, and are an upper bound.",
+		text: "Means for 64 idle nodes on loopback sockets, each in its own process except in the " +
+			"last two rows. The nodes start over about a second. Starting them together in one " +
+			"process would favor v0.7.0, whose nodes then share their wake-ups. *Bare sockets* is a " +
+			"Go program that only exchanges one ping and one ack per node per second. A `Delegate` " +
+			"is polled for broadcasts five times per second. A `Broadcaster`, which v0.7.0 lacks, " +
+			"is not polled. The last column is this library's CPU time divided by the row's, with " +
+			"the range over the rounds in parentheses. System calls are counted by strace, and are " +
+			"an upper bound.",
 		file: "idle.txt",
 		columns: []column{
 			{"CPU time per node per second", "CPU time"},
@@ -307,23 +309,22 @@ var sections = []section{
 			{"Relative CPU time of this library", "Relative CPU time of this library"},
 		},
 		rows: []rowSelector{
-			{"One process per node: bare sockets", `^a process per node \| bare`},
-			{"One process per node: v0.7.0", `^a process per node \| v0.7.0`},
-			{"One process per node: this library", `^a process per node \| this library`},
-			{"One process per node, with a `Delegate`: v0.7.0", `^a process per node, with a Delegate \| v0.7.0`},
-			{"One process per node, with a `Delegate`: Grafana's fork", `^a process per node, with a Delegate \| Grafana`},
-			{"One process per node, with a `Delegate`: this library", `^a process per node, with a Delegate \| this library`},
-			{"One process per node, with a `Broadcaster`: v0.7.0", `^a process per node, with a Broadcaster \| v0.7.0`},
-			{"One process per node, with a `Broadcaster`: this library", `^a process per node, with a Broadcaster \| this library`},
-			{"64 nodes in one process, with a `Delegate`: v0.7.0", `^one process, with a Delegate \| v0.7.0`},
-			{"64 nodes in one process, with a `Delegate`: this library", `^one process, with a Delegate \| this library`},
+			{"Bare sockets", `^a process per node \| bare`},
+			{"v0.7.0", `^a process per node \| v0.7.0`},
+			{"This library", `^a process per node \| this library`},
+			{"With a `Delegate`: v0.7.0", `^a process per node, with a Delegate \| v0.7.0`},
+			{"With a `Delegate`: Grafana's fork", `^a process per node, with a Delegate \| Grafana`},
+			{"With a `Delegate`: this library", `^a process per node, with a Delegate \| this library`},
+			{"With a `Broadcaster`: this library", `^a process per node, with a Broadcaster \| this library`},
+			{"One process, with a `Delegate`: v0.7.0", `^one process, with a Delegate \| v0.7.0`},
+			{"One process, with a `Delegate`: this library", `^one process, with a Delegate \| this library`},
 		},
 	},
 	{
 		title: "Hostile input",
-		text: "The effect of input that anyone can send to a node without encryption keys. Each case " +
-			"tests one of this library's limits, so the cases are not a neutral sample of attacks. " +
-			"*Stopped*: the experiment ended before the effect did.",
+		text: "The effect of input that anyone can send to a node without encryption keys, on a " +
+			"simulated network. Each case tests one of this library's limits, so the cases are not " +
+			"a neutral sample of attacks. *Stopped*: the experiment ended before the effect did.",
 		file: "hostile.txt",
 		columns: []column{
 			{"Input size", "Input size"},
@@ -334,10 +335,9 @@ var sections = []section{
 			{"Dead message with the highest incarnation: time until all nodes list the member again", `^Dead message with the highest incarnation \|`},
 			{"Member with an unsupported protocol version: time until a new node can join", `^Member with an unsupported protocol version`},
 			{"Packets full of pings with a forged source: traffic to that address, and amplification", `^Packets full of pings`},
-			{"Forged members at the address of a third party: packets to that address in 3 hours", `^Members at the address of a third party`},
-			{"Forged suspects at the address of a third party: packets and connections to that address in 1 min", `^Suspects at the address of a third party`},
 			{"Decompression bomb in a push/pull: peak heap size", `^Decompression bomb in a push/pull`},
 			{"Push/pulls that announce entries but never send them: heap held while the streams are open", `^Push/pulls that announce entries`},
 		},
+		worseText: "These are all the cases in which this library is more than 10% worse than v0.7.0:",
 	},
 }

@@ -1,6 +1,6 @@
 package main
 
-// This file converts the cells of the results to numbers that can be compared.
+// This file converts between the cells of the results and numbers that can be compared.
 
 import (
 	"fmt"
@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // units holds the factor from each unit to seconds, bytes or a plain number.
@@ -78,6 +80,25 @@ func parseNumber(text string) (float64, error) {
 		return math.Inf(1), nil
 	}
 	return strconv.ParseFloat(text, 64)
+}
+
+// summarizeRuns returns the cell for a list of values: their median, followed by the worst value in
+// parentheses if that differs.
+func summarizeRuns(list string) (string, error) {
+	var values []float64
+	for text := range strings.FieldsSeq(list) {
+		value, err := parseNumber(text)
+		if err != nil {
+			return "", err
+		}
+		values = append(values, value)
+	}
+	median := report.Number(report.Quantile(values, 0.5))
+	worst := report.Number(report.Quantile(values, 1))
+	if worst == median {
+		return median, nil
+	}
+	return fmt.Sprintf("%s (%s)", median, worst), nil
 }
 
 // parseNote returns the cost that a note expresses, which is 0 for a complete success.

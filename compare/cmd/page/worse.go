@@ -25,17 +25,46 @@ func (f resultFile) worseResults() ([]worseResult, error) {
 	var all []worseResult
 	for _, t := range f.tables {
 		for _, row := range t.rows {
+			if len(f.worsePlans) > 0 && strings.HasPrefix(t.label(row), worsePlansRow) {
+				continue // the row only counts the plans that follow
+			}
 			found, err := t.worseResults(row)
 			if err != nil {
-				return nil, fmt.Errorf("%s: row %q: %w", f.name, t.label(row), err)
+				return nil, fmt.Errorf("%s: row %q: %w", f.spec.name, t.label(row), err)
 			}
 			all = append(all, found...)
 		}
+	}
+	for _, line := range f.worsePlans {
+		result, err := parseWorsePlan(line)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", f.spec.name, err)
+		}
+		all = append(all, result)
 	}
 	for _, line := range f.failures {
 		all = append(all, worseResult{label: strings.ReplaceAll(line, "|", "/"), ours: "failed"})
 	}
 	return all, nil
+}
+
+// worsePlanParts matches a plan's name, the metric, its values in the runs of this library and of
+// the reference, and the name of the reference.
+var worsePlanParts = regexp.MustCompile(`^- (.+) is worse in (.+): \[(.+)\], but \[(.+)\] with (.+)$`)
+
+// parseWorsePlan returns the result that a line about a worse plan reports.
+func parseWorsePlan(line string) (worseResult, error) {
+	m := worsePlanParts.FindStringSubmatch(line)
+	if m == nil {
+		return worseResult{}, fmt.Errorf("unknown line %q; describe it in worse.go", line)
+	}
+	ours, err := summarizeRuns(m[3])
+	if err != nil {
+		return worseResult{}, err
+	}
+	reference, err := summarizeRuns(m[4])
+	label := fmt.Sprintf("%s, compared with %s: %s", m[1], m[5], m[2])
+	return worseResult{label, reference, ours}, err
 }
 
 // worseResults returns the worse results of one row.

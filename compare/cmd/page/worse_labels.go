@@ -1,0 +1,65 @@
+package main
+
+// This file words the worse results for a reader who has only the page.
+
+// worseLabels maps the label of a worse result, as the results file gives it, to its label on the
+// page. A result that is missing here appears with its recorded label, and fails a test.
+var worseLabels = map[string]string{
+	// kernel.txt
+	"8 nodes killed in sequence, 16 s: time to converge": "8 of 24 processes are killed, 2 s apart: time to converge, from 2 s after the last",
+
+	// detector.txt
+	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: packet traffic per node, bytes/s",
+
+	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
+	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "The same with 9 of 10 machines",
+
+	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 others is held for 16 s at a time: bytes/s per survivor",
+
+	// search.txt
+	"seed 1798560825, compared with v0.7.0: false positives": "Rolling restart of 6 ckit nodes in pairs, with probing disabled: false positives per run",
+
+	// profiles.txt
+	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: *unsent packets*, which the transport drops or fails to deliver",
+	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held half of the time: unsent packets",
+	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
+	"ckit/aged/busy: unsent packets":   "The same with 5 processes, whose traffic is held half of the time",
+
+	// hosts.txt
+	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
+	"ckit, 4 of 40 hosts lost: detection, s":                                   "4 of 40 ckit hosts vanish: seconds until all are removed",
+	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
+	"dskit, rolling restart of 36 nodes: duration, s":                          "Rolling restart of 36 dskit nodes: duration in seconds",
+
+	// scale.txt
+	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
+
+	// performance.txt
+	"`SendReliable` of 1 MiB: plain, custom transport":              "`SendReliable` of 1 MiB without compression, on a transport that discards it: CPU time",
+	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "The same: allocations",
+
+	// hostile.txt
+	"Accusations against nodes with long names: heap retained 1 min later":                                      "Accusations with names of up to 16 MiB: heap retained 1 min later",
+	"Members at the address of a third party: packets sent to that address in 3 hours":                          "20 forged members at a third party's address: packets to it in 3 hours",
+	"Repeated suspicions: CPU time":                                                                             "100,000 forged suspicions and refutations: CPU time",
+	"Forged moves of members to the address of a third party: packets and connections to that address in 1 min": "500 forged members move to a third party's address: packets and connections to it in 1 min",
+	"Suspects at the address of a third party: packets and connections to that address in 1 min":                "500 forged suspects at a third party's address: packets and connections to it in 1 min",
+	"Push/pull with 20,000 members that have left: CPU time in 1 min, relative to 2,500 members":                "Push/pulls in which 20,000 forged members join and leave: CPU time, relative to 2,500 members",
+	"Push/pull with 20,000 suspects: CPU time in 1 min, relative to 2,500 members":                              "Push/pull with 20,000 forged suspects: CPU time, relative to 2,500 suspects",
+	"Push/pull with 20,000 suspects: CPU time":                                                                  "The same: absolute CPU time",
+	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
+	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
+	"Membership events for a slow application: CPU time":                                                        "The same: CPU time",
+	"Forged log lines: CPU time":                                   "Ping to a name with line breaks: CPU time",
+	"One large push/pull: heap retained 1 min later":               "Push/pull with 15 MiB of user state: heap retained 1 min later",
+	"One large push/pull: CPU time":                                "The same: CPU time",
+	"Forged digests: state exchanges that the node starts":         "Acks with forged digests: state exchanges that the node starts in 10 min",
+	"Delta syncs with many bucket digests: bytes sent in response": "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: bytes sent in response",
+	"Delta syncs with many bucket digests: CPU time":               "The same: CPU time",
+}
+
+// repeatedResults maps the recorded label of a result to the label of an earlier result of the same
+// experiment. If both are worse, the page shows only the earlier one.
+var repeatedResults = map[string]string{
+	"This library, SuspicionMult 4, ProbeInterval 1s: idle packet traffic per node, bytes/s": "Idle cluster, N=128: packet traffic per node, bytes/s",
+}
