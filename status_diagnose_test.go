@@ -167,7 +167,7 @@ func TestStatusPacketLossHeadlineMatchesTransport(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		v := statusJSON(t, m.StatusHandler(StatusOptions{}), "").Verdict
 		require.Equal(t, "UDP is blocked", v.Text)
-		require.Contains(t, v.Reasons[0], "n2 over TCP")
+		require.Regexp(t, "n2 over TCP.* Check that the firewalls of both hosts allow UDP.$", v.Reasons[0])
 	})
 	runBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -397,6 +397,58 @@ func TestStatusDoesNotBlameFirewallForLocalLimit(t *testing.T) {
 	})
 }
 
+// resettingTransport opens streams that the peer resets without a response while isBroken is set.
+// That is how a peer ends a stream whose request is lost in an MTU black hole.
+type resettingTransport struct {
+	*MockTransport
+	isBroken atomic.Bool
+}
+
+func (n *resettingTransport) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
+	conn, err := n.MockTransport.DialAddressTimeout(to, timeout)
+	if err != nil || !n.isBroken.Load() {
+		return conn, err
+	}
+	return unansweredConn{conn}, nil
+}
+
+// unansweredConn is a connection that loses what is written, and is then reset.
+type unansweredConn struct{ net.Conn }
+
+func (unansweredConn) Write(b []byte) (int, error) { return len(b), nil }
+func (unansweredConn) Read([]byte) (int, error)    { return 0, syscall.ECONNRESET }
+
+func TestStatusDoesNotBlameFirewallForResetConnection(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, transport := newTestCluster(t), new(resettingTransport)
+		m := c.addNode("x", func(cfg *Config) {
+			transport.MockTransport = cfg.Transport.(*MockTransport)
+			cfg.Transport = transport
+		})
+		joinNode(t, c.addNode("a"), m)
+		time.Sleep(time.Minute)
+		transport.isBroken.Store(true)
+		verdicts := watchVerdicts(t, m.StatusHandler(StatusOptions{}), 2*time.Minute)
+		require.NotRegexp(t, "blocked|firewall", verdicts)
+		require.Regexp(t, "Connections fail .*MTU black hole", verdicts)
+	})
+}
+
+// A firewall can refuse connections just as a host does whose process has exited.
+func TestStatusNamesBothCausesOfRefusedConnection(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := newTestCluster(t).grow(3)
+		require.NoError(t, nodes[2].Shutdown())
+		time.Sleep(time.Minute)
+		var texts string
+		for _, m := range nodes[:2] { // only a node that has dialed knows of the refusal
+			texts += statusText(t, m.StatusHandler(StatusOptions{}), "")
+		}
+		require.Contains(t, texts, "probably exited, unless a firewall rejects its port.")
+		require.NotContains(t, texts, "Restart it")
+	})
+}
+
 // A dial that times out during packet loss does not show a blocked port, even after the loss ends.
 func TestStatusDoesNotBlameFirewallForDialDuringPacketLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -409,7 +461,7 @@ func TestStatusDoesNotBlameFirewallForDialDuringPacketLoss(t *testing.T) {
 		transport.to.Store(nil)
 		c.network.SetLoss(0)
 		verdicts += watchVerdicts(t, page, time.Minute)
-		require.Contains(t, verdicts, "i/o timeout. Packet loss")
+		require.Contains(t, verdicts, "i/o timeout. Check that the firewalls of both hosts allow TCP. If they do, suspect packet loss")
 		require.NotContains(t, verdicts, "TCP is blocked")
 	})
 }
@@ -462,7 +514,7 @@ func TestStatusDoesNotBlameFirewallForOneLostProbe(t *testing.T) {
 		})
 		c.network.SetLoss(0)
 		verdicts := watchVerdicts(t, page, time.Minute)
-		require.Contains(t, verdicts, "Packets do not arrive")
+		require.Regexp(t, "Packets do not arrive .*If this recurs, check .* allow UDP.*packet loss", verdicts)
 		require.NotContains(t, verdicts, "UDP is blocked")
 	})
 }
