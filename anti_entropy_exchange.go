@@ -69,10 +69,14 @@ type exchangeStream struct {
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
 // another. first is the result of comparing the first partner's digest with the local digest. It
 // determines whether the exchange with that partner is a delta sync instead of a push/pull.
+//
+// With an AliveDelegate, it is always a push/pull, because applications rely on NotifyAlive being
+// called for every member in each round, as in hashicorp/memberlist.
 func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch) {
 	defer sm.engine.reportStream(pushPullRoundEnded{})
+	deltaSuffices := first == digestEqual || (first == digestDiffers && supportsMultipleWrites(sm.transport))
 	for i, n := range partners {
-		if i == 0 && (first == digestEqual || (first == digestDiffers && supportsMultipleWrites(sm.transport))) {
+		if i == 0 && deltaSuffices && sm.config.effectiveAlive() == nil {
 			sm.runDeltaSync(n, deltaSyncOptions{periodic: true})
 		} else {
 			sm.runPushPull(n, slog.LevelError)

@@ -208,6 +208,41 @@ func TestAliveDelegateSetAfterCreateCanRejectJoin(t *testing.T) {
 	})
 }
 
+// Some applications treat NotifyAlive as a heartbeat, so it is called even while the views agree.
+func TestAliveDelegateSeesEveryMemberInEachPushPull(t *testing.T) {
+	for name, newDelegate := range map[string]func() memberlist.Delegate{
+		"without user state": func() memberlist.Delegate { return nil },
+		"with Reconcile": func() memberlist.Delegate {
+			return &memberlist.Broadcaster{
+				State: func() []byte { return []byte("state") }, Merge: func([]byte) {},
+				Reconcile: func(msg []byte) (reply []byte, unsent bool, err error) {
+					if msg == nil {
+						reply = []byte("digest")
+					}
+					return reply, false, nil
+				},
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				setDelegate := func(cfg *memberlist.Config) { cfg.Delegate = newDelegate() }
+				var seen recorder
+				c.grow(1, setDelegate, func(cfg *memberlist.Config) {
+					cfg.Alive = aliveFunc(func(n *memberlist.Node) error { seen.record(n.Name); return nil })
+				})
+				c.grow(3, setDelegate)
+				time.Sleep(time.Minute)
+				for range 3 {
+					seen.take()
+					time.Sleep(memberlist.DefaultLANConfig().PushPullInterval * 3 / 2)
+					require.Subset(t, seen.all(), localNodeNames(c.nodes))
+				}
+			})
+		})
+	}
+}
+
 // attachRecorder is an event, alive and conflict delegate that records the nodes it is attached to.
 type attachRecorder struct {
 	eventRecorder
