@@ -49,6 +49,32 @@ func TestMembersReturnsAliveAndSuspectInNewSlice(t *testing.T) {
 	})
 }
 
+// Applications' tests take Members()[1] for the local node in a cluster of two.
+func TestMembersListsLocalNodeLast(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		var nodes []*Memberlist
+		for _, name := range []string{"a", "b", "c", "d", "e"} {
+			nodes = append(nodes, c.addNode(name))
+			joinNode(t, nodes[len(nodes)-1], nodes[0])
+			for _, m := range nodes {
+				members := m.Members()
+				require.Equal(t, m.LocalNode(), members[len(members)-1])
+				require.Len(t, members, m.NumMembers())
+			}
+		}
+		require.NoError(t, nodes[0].Leave(0))
+		require.Equal(t, []string{"b", "c", "d", "e"}, memberNames(nodes[0]))
+	})
+}
+
+// Applications' tests use the zero value as a stub.
+func TestMembersOfZeroValueIsEmpty(t *testing.T) {
+	var m Memberlist
+	require.Equal(t, []*Node{}, m.Members())
+	require.Zero(t, m.NumMembers())
+}
+
 // Shutdown and cancellation.
 
 // Shutdown leaves no goroutine behind, whichever features are enabled.

@@ -255,12 +255,16 @@ func newMemberTable() memberTable { return memberTable{byName: newNameIndex()} }
 func (t *memberTable) find(name borrowedString) *member { return t.byName.find(name) }
 
 // members builds the list of members and caches it in the view. The caller must not modify it.
-func (t *memberTable) members() []*Node {
+// self comes last, because applications expect that from hashicorp/memberlist in a cluster of two.
+func (t *memberTable) members(self *member) []*Node {
 	list := make([]*Node, 0, t.numLive())
 	for _, m := range t.order {
-		if !m.isGone() {
+		if m != self && !m.isGone() {
 			list = append(list, m.node)
 		}
+	}
+	if self != nil && !self.isGone() {
+		list = append(list, self.node)
 	}
 	t.view.list.Store(&list)
 	return list

@@ -84,7 +84,7 @@ func checkAgainstModel(t *testing.T, table *memberTable, model map[string]NodeSt
 	require.EqualValues(t, len(shown), table.view.numLive.Load())
 	require.EqualValues(t, addresses, table.view.numIPNames.Load())
 	var seen []string
-	for _, n := range table.members() {
+	for _, n := range table.members(nil) {
 		require.Equal(t, model[n.Name], n.State)
 		seen = append(seen, n.Name)
 	}
@@ -170,7 +170,7 @@ func checkSnapshot(nodes []*Node) error {
 
 func TestMemberTableStartsEmpty(t *testing.T) {
 	table := newMemberTable()
-	require.Empty(t, table.members())
+	require.Empty(t, table.members(nil))
 }
 
 // The list that readers share reflects the last change, and a reader may modify its own copy.
