@@ -54,6 +54,15 @@ func (selfCheckPing) isPingPurpose() {} // the self-check of a probe
 // lastSentAt returns when the target was last pinged by packet, directly or through relays.
 func (p *pendingPing) lastSentAt() instant { return max(p.sentAt, p.retransmittedAt) }
 
+// roundTripTime returns the time from sending a ping to receiving its ack. On a busy host, the ack
+// can arrive before the write has returned. The time then counts from the ping's registration.
+func roundTripTime(registeredAt, sentAt, ackedAt instant) time.Duration {
+	if sentAt >= ackedAt {
+		sentAt = registeredAt
+	}
+	return max(ackedAt.sub(sentAt), 0)
+}
+
 // stale reports whether p is no longer waiting for an ack.
 func (p *pendingPing) stale() bool { return !p.pending }
 

@@ -208,6 +208,20 @@ func TestPingWaiterIgnoresAckAfterCancel(t *testing.T) {
 	}
 }
 
+// The thread that sends a ping can lose the CPU before it reads the clock.
+func TestProbeRTTCountsFromStartIfAckPrecedesEndOfWrite(t *testing.T) {
+	const ms = time.Millisecond
+	for writeTook, want := range map[time.Duration]time.Duration{1 * ms: 2 * ms, 3 * ms: 3 * ms, 4 * ms: 3 * ms} {
+		c := newTestCore(t)
+		c.addMembers("x")
+		c.startNextRound()
+		seq := c.prober.round.probe.seq
+		c.pinger.noteSent(seq, c.now.add(writeTook))
+		c.handleAck(c.now.add(5*ms), &ack{SeqNo: seq}, c.now.add(3*ms))
+		require.Equal(t, want, c.fx.rtts[0].rtt, "after a write of %v", writeTook)
+	}
+}
+
 // A round-trip time is never negative, even if the transport's clock is inaccurate.
 func TestPingRTTIsNeverNegative(t *testing.T) {
 	c := newTestCore(t)
