@@ -71,6 +71,7 @@ type peersFile struct {
 	file struct {
 		sync.Mutex           // held during a write, which can be slow
 		rejected   bool      // the file is not a peers file and must not be overwritten
+		lacksDir   bool      // the directory could not be created at the start, or since
 		loggedAt   time.Time // when a write failure was last logged
 		comments   string    // comments and invalid lines, preserved as comments
 		written    string    // encoding of the list as last read or written
@@ -100,6 +101,7 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 	err := file.err
 	if errors.Is(err, fs.ErrNotExist) {
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			p.file.lacksDir = true
 			p.log.write(peersDirMissing, path, err)
 		}
 		return nil
@@ -173,8 +175,9 @@ func (p *peersFile) save() (attempted bool) {
 	var err error
 	attempted = !p.file.rejected && p.file.written != text
 	if attempted {
-		// The disk may have been full or unmounted until now. If it still is, the write fails too.
-		_ = os.MkdirAll(filepath.Dir(p.config.PeersFile), 0o700)
+		if p.file.lacksDir { // a directory that has since been deleted or unmounted stays missing
+			p.file.lacksDir = os.MkdirAll(filepath.Dir(p.config.PeersFile), 0o700) != nil
+		}
 		if err = replaceFile(p.config.PeersFile, text); err == nil {
 			p.file.written = text
 			p.file.loggedAt = time.Time{}

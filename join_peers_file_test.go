@@ -497,16 +497,34 @@ func TestPeersFileDirectoryIsCreatedOnceDiskWorks(t *testing.T) {
 	})
 }
 
-func TestPeersFileDirectoryIsNotRecreatedByClose(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "state")
-	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t)
-		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile = filepath.Join(dir, "peers") })
-		joinNode(t, m, c.addNode("n2"))
-		time.Sleep(time.Minute)
-		synctest.Wait()
-		require.NoError(t, os.RemoveAll(dir))
-		require.NoError(t, m.Close())
-		require.NoDirExists(t, dir)
-	})
+// The directory disappears if it is deleted, or if its volume is unmounted.
+func TestPeersFileDirectoryIsNotRecreated(t *testing.T) {
+	skipOnWindows(t, "the privilege to create symbolic links")
+	for name, isMountedLate := range map[string]bool{"created at the start": false, "created later": true} {
+		t.Run(name, func(t *testing.T) {
+			volume := filepath.Join(t.TempDir(), "volume")
+			dir := filepath.Join(volume, "state")
+			require.NoError(t, os.Symlink(volume+".mount", volume))
+			if !isMountedLate {
+				require.NoError(t, os.Mkdir(volume+".mount", 0o700))
+			}
+			inBubble(t, func(t *testing.T) {
+				c, lines := newTestCluster(t), new(logBuffer)
+				m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = filepath.Join(dir, "peers"), lines })
+				require.NoError(t, os.MkdirAll(volume+".mount", 0o700))
+				joinNode(t, m, c.addNode("n2"))
+				time.Sleep(time.Minute)
+				synctest.Wait()
+				require.DirExists(t, dir)
+				numFailures := len(lines.containing(peersWriteFailed.kind))
+
+				require.NoError(t, os.RemoveAll(dir))
+				joinNode(t, m, c.addNode("n3"))
+				time.Sleep(time.Minute)
+				require.NoError(t, m.Close())
+				require.NoDirExists(t, dir)
+				requireLen(t, lines.containing(peersWriteFailed.kind), numFailures+1)
+			})
+		})
+	}
 }
