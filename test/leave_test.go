@@ -604,3 +604,29 @@ func TestLeavePersistsWhileNodeKeepsRunning(t *testing.T) {
 		}
 	})
 }
+
+// Two nodes stop, one after the other, while their link to the rest of the cluster is briefly down.
+// If the first one settled for the confirmation of the second, no member that stays would
+// learn of its leave.
+func TestLeaveOutlastsShortOutageOfItsSide(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.network.SetLatency(20*time.Millisecond, 0)
+		nodes, recorders := c.growRecorded(5, func(cfg *memberlist.Config) {
+			wan := memberlist.DefaultWANConfig()
+			wan.Name, wan.Transport, wan.LogOutput = cfg.Name, cfg.Transport, cfg.LogOutput
+			*cfg = *wan
+		})
+		time.Sleep(2 * time.Minute)
+		leaving, staying := nodes[:2], nodes[2:]
+		c.network.Partition(localNodeNames(leaving), localNodeNames(staying))
+		time.AfterFunc(2400*time.Millisecond, c.network.Heal)
+		for _, m := range leaving {
+			require.NoError(t, m.Close())
+		}
+		time.Sleep(3 * time.Minute)
+		for _, name := range localNodeNames(staying) {
+			require.Empty(t, recorders[name].changesTo("n1", memberlist.StateDead), name)
+			require.Len(t, recorders[name].changesTo("n1", memberlist.StateLeft), 1, name)
+		}
+	})
+}

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -200,4 +201,20 @@ func TestNotifyMsgOverloadFavorsNewestMessages(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSendReliableLimitsConcurrentNotifyMsgCalls(t *testing.T) {
+	const maxCalls = 4096
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numCalls atomic.Int32
+		receiver := c.addNode("receiver", noCompression, countMessages(&numCalls, time.Minute))
+		sender := c.addNode("sender", noCompression)
+		for range maxCalls + 10 {
+			require.NoError(t, sender.SendReliable(receiver.LocalNode(), []byte("text")))
+		}
+		time.Sleep(time.Second)
+		require.EqualValues(t, maxCalls, numCalls.Load())
+		time.Sleep(time.Minute)
+		require.EqualValues(t, maxCalls+10, numCalls.Load(), "the other messages have waited")
+	})
 }
