@@ -1,6 +1,7 @@
 package search
 
-// This file lists the accepted costs, which accepted.md explains.
+// This file lists the accepted costs, which accepted.md explains in addition to
+// docs/reference/costs.md.
 
 import (
 	"math"
