@@ -21,16 +21,10 @@ import (
 // JSON array of keys. Empty lines and everything after a "#" are ignored. A key that was added
 // through Config.SecretKey is dropped when the file changes.
 //
-// To rotate a cluster's key, edit the file in three steps, and complete each step on all nodes
-// before you start the next:
-//
-//  1. Add the new key after the old one.
-//  2. Move the new key to the top.
-//  3. Remove the old key once [Memberlist.KeyringStatus] shows that it is no longer in use.
-//
-// Alternatively, the application can call [Memberlist.RotateKey]. That changes the Keyring but not
-// the file, and lasts only until the keys in the file change. Write the new key to the file
-// afterward, because a node reads the file when it starts.
+// To rotate a cluster's key, edit the file in the three steps that docs/security.md#rotate-a-key in
+// the repository describes. Alternatively, the application can call [Memberlist.RotateKey]. That
+// changes the Keyring but not the file, and lasts only until the keys in the file change. Write the
+// new key to the file afterward, because a node reads the file when it starts.
 //
 // A pipe, such as /dev/stdin, is read only once, to its end.
 //
