@@ -9,7 +9,8 @@ package memberlist
 // events to that loop.
 //
 //   - leave_handover_collect.go takes the broadcasts from the Delegate.
-//   - leave_handover_round.go chooses the recipients, and decides the result.
+//   - leave_handover_round.go chooses the recipients, and decides when a round ends.
+//   - leave_handover_outcome.go derives what HandedOver reports.
 //   - leave_handover_send.go and leave_handover_send_packets.go send the data to one recipient.
 //   - leave_handover_receive.go is the recipient's side.
 //   - leave_handover_unacked.go gossips the broadcasts that no member has acked.
@@ -71,8 +72,8 @@ type handoverService struct {
 	runner   *effectRunner    // has the gossip lane, on which the delegates are called
 	backlog  *handoverBacklog // what earlier leavers have handed to the local node
 
-	isAcked   atomic.Bool // the previous handover has got the acks for all of its data
-	hasWarned atomic.Bool // the node has logged that its latest leave lacks an ack
+	hasSucceeded atomic.Bool // deliverAll returned nil in the previous handover
+	hasWarned    atomic.Bool // the node has logged that its latest leave lacks an ack
 
 	// hasGivenUp is set if a handover of the latest leave has given up on any data. A further call
 	// to Leave cannot make up for that, because it may no longer find the data.
@@ -92,14 +93,21 @@ type runningHandover struct {
 	result         chan handoverResult
 }
 
-// handoverResult is the outcome of a handover.
+// handoverResult is the result of a handover.
 type handoverResult struct {
 	err             error
-	isUnacked       bool // although err is nil, some of the data has not been acked
-	hasAck          bool // a node has acked some of the data
-	isComplete      bool // a member has acked all the data, or there was none
-	numUnresponsive int  // members that were presumed gone
+	outcome         handoverOutcome // valid if err is nil
+	numUnresponsive int             // members that were presumed gone
 }
+
+// handoverPhase is how far handover.deliverAll has come.
+type handoverPhase uint8
+
+const (
+	phaseDelivering handoverPhase = iota // the first rounds, which must get an ack
+	phaseKeeping                         // the data has been acked, so a further round may be skipped
+	phaseFollowUp                        // only broadcasts that were queued during the call remain
+)
 
 // start starts a handover, which runs until it is complete or ctx ends. ctx must end at the
 // timeline's deadline and at Shutdown.
@@ -108,7 +116,7 @@ func (s *handoverService) start(ctx context.Context, timeline *leaveTimeline) *r
 		mayAnnounce: make(chan time.Time, 1), leaveConfirmed: make(chan struct{}), result: make(chan handoverResult, 1),
 	}
 	h := &handover{
-		service: s, timeline: timeline, hadLeft: s.engine.self.Load().isGone(),
+		service: s, timeline: timeline, hadLeft: s.engine.self.Load().isGone(), worstRound: outcomeNoData,
 		mayAnnounce: r.mayAnnounce, announceAt: timeline.announceAt,
 		leaveConfirmed: r.leaveConfirmed, reports: make(chan transferReport),
 		declined: make(map[Address]bool), absent: make(map[Address]bool), died: make(map[Address]bool),
@@ -148,8 +156,8 @@ type handover struct {
 	timeline *leaveTimeline
 	hadLeft  bool // the node had left before this call
 
-	isOptional bool // the data of the call has been acked, so a further round may be skipped
-	isPassedOn bool // only the broadcasts that were queued during the call remain
+	phase      handoverPhase
+	worstRound handoverOutcome // the highest outcome among the rounds that have got an ack
 
 	// The leave is announced at announceAt, which the handover may make earlier, but not before
 	// gossipArrivesAt. mayAnnounce is nil once the caller has been notified.
@@ -188,7 +196,7 @@ type handover struct {
 func (h *handover) run(ctx context.Context) handoverResult {
 	s := h.service
 	var err error
-	wasAcked := h.hadLeft && s.isAcked.Load()
+	wasAcked := h.hadLeft && s.hasSucceeded.Load()
 	if !h.hadLeft {
 		s.hasGivenUp.Store(false)
 	}
@@ -202,16 +210,14 @@ func (h *handover) run(ctx context.Context) handoverResult {
 		err = errNoRecipient
 	}
 	h.announceBy(time.Now())
-	if err == errNoRecipient {
-		h.result.isUnacked = true
-	} else {
-		h.result.err = err
-	}
-	if h.result.isUnacked {
+	h.result.outcome = h.outcome(err, peers)
+	if h.result.outcome == outcomeUnacked {
 		s.hasGivenUp.Store(true)
 	}
-	h.result.isComplete = err == nil && !s.hasGivenUp.Load() && peers.mayExist
-	if (err == errNoRecipient || err == errMembersDied) && !h.isPassedOn {
+	if err != errNoRecipient {
+		h.result.err = err
+	}
+	if (err == errNoRecipient || err == errMembersDied) && h.phase != phaseFollowUp {
 		// What earlier leavers have handed over can only be delivered locally.
 		h.result.err = cmp.Or(h.result.err, s.backlog.drain(ctx))
 	}
@@ -234,7 +240,7 @@ func (h *handover) runInTurn(ctx context.Context) error {
 	}
 	err := h.deliverAll(ctx)
 	s.lastResult = err
-	s.isAcked.Store(err == nil)
+	s.hasSucceeded.Store(err == nil)
 	s.outbound.held.release(h.unacked.msgs, h.unacked.numCopies, err == errNoRecipient)
 	s.outbound.reportHeldBroadcasts()
 	return err
@@ -253,12 +259,12 @@ func (h *handover) deliverAll(ctx context.Context) error {
 		return err
 	}
 
-	h.isOptional = true
+	h.phase = phaseKeeping
 	if err := h.keepRecipients(ctx, []*handoverRound{broadcasts, state}); err != nil {
 		return err
 	}
 	h.service.ackedDigest = state.data.stateDigest
-	h.isPassedOn = true
+	h.phase = phaseFollowUp
 
 	// The application may have queued more in the meantime, for example in its NotifyLeave.
 	hasTime := time.Now().Before(h.timeline.wrapUpAt) && ctx.Err() == nil
@@ -330,7 +336,8 @@ func (h *handover) keepRecipients(ctx context.Context, rounds []*handoverRound) 
 // skipsOptionalRounds reports whether it is too late for an optional round. In a cluster that is
 // stopping, it would only wait for the lost hosts once more.
 func (h *handover) skipsOptionalRounds() bool {
-	return h.isOptional && !time.Now().Before(h.timeline.lastRoundAt) && h.service.engine.isClusterStopping()
+	isLate := !time.Now().Before(h.timeline.lastRoundAt)
+	return h.phase != phaseDelivering && isLate && h.service.engine.isClusterStopping()
 }
 
 // wait handles the next event. It returns without one at the given time, after

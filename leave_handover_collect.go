@@ -56,7 +56,7 @@ func (h *handover) collect(ctx context.Context) (handoverData, error) {
 	// had its effect on the application's queues and state. It is passed on only once, because the
 	// application's own messages may replace some of it.
 	var backlog []string
-	if !h.isPassedOn {
+	if h.phase != phaseFollowUp {
 		backlog = s.backlog.distinctMessages()
 	}
 	col := h.emptyDelegate(ctx)

@@ -1,6 +1,6 @@
 package memberlist
 
-// This file chooses the recipients of a handover, and decides its result; see leave_handover.go.
+// This file chooses the recipients of a handover, and ends its rounds; see leave_handover.go.
 
 import (
 	"context"
@@ -107,13 +107,13 @@ func (h *handover) deliver(ctx context.Context, data handoverData) (*handoverRou
 		h.unacked = r.unackedData()
 		return nil, err
 	}
-	h.result.hasAck = true
+	h.worstRound = max(h.worstRound, outcomeAcked)
 	// An ack does not cover every way of sending, such as packets without a ping. The first ack is
 	// checked now, because the round forgets a recipient that leaves.
 	isCovered := len(r.unackedData().msgs) == 0
 	h.awaitOtherAcks(ctx, r)
 	if !isCovered && len(r.unackedData().msgs) > 0 {
-		h.result.isUnacked = true
+		h.worstRound = outcomeUnacked
 	}
 	return r, nil
 }
