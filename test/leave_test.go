@@ -619,10 +619,10 @@ func TestLeaveOutlastsShortOutageOfItsSide(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		leaving, staying := nodes[:2], nodes[2:]
 		c.network.Partition(localNodeNames(leaving), localNodeNames(staying))
-		time.AfterFunc(2400*time.Millisecond, c.network.Heal)
-		for _, m := range leaving {
-			require.NoError(t, m.Close())
-		}
+		const outage = 2400 * time.Millisecond
+		time.AfterFunc(outage, c.network.Heal)
+		require.Greater(t, measureDuration(func() { require.NoError(t, leaving[0].Close()) }), outage)
+		require.NoError(t, leaving[1].Close())
 		time.Sleep(3 * time.Minute)
 		for _, name := range localNodeNames(staying) {
 			require.Empty(t, recorders[name].changesTo("n1", memberlist.StateDead), name)
