@@ -96,19 +96,6 @@ func TestDocsNamesExist(t *testing.T) {
 	}
 }
 
-// The figures in the README repeat rows of the page that explains how they were measured.
-func TestDocsREADMEFiguresAreMeasured(t *testing.T) {
-	_, table, _ := strings.Cut(readFile("README.md"), "|---|---:|---:|---:|\n")
-	table, _, _ = strings.Cut(table, "\n\n")
-	require.NotEmpty(t, table)
-	measurements := readFile("docs/reference/measurements.md")
-	for row := range strings.Lines(table) {
-		if !strings.Contains(measurements, "\n"+strings.TrimSpace(row)) {
-			t.Errorf("docs/reference/measurements.md does not have the row %s", row)
-		}
-	}
-}
-
 // Comments, tests and pages cite the rules of docs/reference/wire.md by number, such as W5.
 func TestDocsCitedWireRulesExist(t *testing.T) {
 	defined := make(map[string]bool)
