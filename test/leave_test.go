@@ -609,24 +609,28 @@ func TestLeavePersistsWhileNodeKeepsRunning(t *testing.T) {
 // If the first one settled for the confirmation of the second, no member that stays would
 // learn of its leave.
 func TestLeaveOutlastsShortOutageOfItsSide(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		c.network.SetLatency(20*time.Millisecond, 0)
-		nodes, recorders := c.growRecorded(5, func(cfg *memberlist.Config) {
-			wan := memberlist.DefaultWANConfig()
-			wan.Name, wan.Transport, wan.LogOutput = cfg.Name, cfg.Transport, cfg.LogOutput
-			*cfg = *wan
+	t.Parallel()
+	// The members that are asked to confirm are drawn at random, so one run may not ask the second.
+	for _, uptime := range []time.Duration{60 * time.Second, 67 * time.Second, 74 * time.Second, 81 * time.Second} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			c.network.SetLatency(20*time.Millisecond, 0)
+			nodes, recorders := c.growRecorded(5, func(cfg *memberlist.Config) {
+				wan := memberlist.DefaultWANConfig()
+				wan.Name, wan.Transport, wan.LogOutput = cfg.Name, cfg.Transport, cfg.LogOutput
+				*cfg = *wan
+			})
+			time.Sleep(uptime)
+			leaving, staying := nodes[:2], nodes[2:]
+			c.network.Partition(localNodeNames(leaving), localNodeNames(staying))
+			const outage = 2400 * time.Millisecond
+			time.AfterFunc(outage, c.network.Heal)
+			require.Greater(t, measureDuration(func() { require.NoError(t, leaving[0].Close()) }), outage)
+			require.NoError(t, leaving[1].Close())
+			time.Sleep(3 * time.Minute)
+			for _, name := range localNodeNames(staying) {
+				require.Empty(t, recorders[name].changesTo("n1", memberlist.StateDead), name)
+				require.Len(t, recorders[name].changesTo("n1", memberlist.StateLeft), 1, name)
+			}
 		})
-		time.Sleep(2 * time.Minute)
-		leaving, staying := nodes[:2], nodes[2:]
-		c.network.Partition(localNodeNames(leaving), localNodeNames(staying))
-		const outage = 2400 * time.Millisecond
-		time.AfterFunc(outage, c.network.Heal)
-		require.Greater(t, measureDuration(func() { require.NoError(t, leaving[0].Close()) }), outage)
-		require.NoError(t, leaving[1].Close())
-		time.Sleep(3 * time.Minute)
-		for _, name := range localNodeNames(staying) {
-			require.Empty(t, recorders[name].changesTo("n1", memberlist.StateDead), name)
-			require.Len(t, recorders[name].changesTo("n1", memberlist.StateLeft), 1, name)
-		}
-	})
+	}
 }
