@@ -19,8 +19,8 @@ var intro = []string{
 		"TCP headers. *Held traffic* simulates the fault of the Lifeguard paper: a node's " +
 		"packets and streams wait while its timers keep running, so it accuses healthy peers. A " +
 		"[stopped process](#real-faults) rarely does, because its timers stop too. Under the " +
-		"[host profiles](#inside-applications), held traffic also delays this library's timers, " +
-		"but not those of v0.7.0.",
+		"[host profiles](#inside-applications), held traffic delays only this library's timers, " +
+		"which may favor it.",
 }
 
 // The heading and the introduction of the table of worse results.
@@ -76,14 +76,14 @@ var sections = []section{
 			{"Mixed", "Mixed"},
 		},
 		rows: []rowSelector{
-			{"1 of 128 nodes crashes: time to first detection, median", `^One node crashes, .*first detection, median`},
+			{"128 nodes: time to first detection, median of 125 single crashes", `^One node crashes, .*first detection, median`},
 			{"The same, 99th percentile", `^One node crashes, .*first detection, 99th`},
 			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
 			{"1 of 128 nodes is isolated for 20 s, 5 times: false positives, including its own", `^One node is isolated .* 5 times.*\| false positives`},
 			{"A firewall isolates a random one of 5 nodes for 5 to 60 s, 20 times: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
 			{"The same: wrong member list entries at the end", `^A firewall .*, N=5 \| wrong`},
 			{"64 nodes split in half for 2 min: time to converge once the network heals", `^The cluster is split in half for 120 s`},
-			{"20 of 256 nodes leave or crash, and 13 return at new addresses: wrong member list entries 30 s later", `^Churn.*\| wrong member list entries 30 s`},
+			{"20 of 256 nodes leave or crash, and 13 return at new addresses: wrong member list entries a minute later", `^Churn.*\| wrong member list entries 30 s`},
 			{"4 of 5 processes crash simultaneously: time until the survivor has detected all", `^All processes but one crash, N=5 \| time until the survivor`},
 			{"4 of 5 machines fail: time until the survivor has detected all", `^All machines but one fail, N=5 \| time until the survivor`},
 			{"The same with 9 of 10 machines", `^All machines but one fail, N=10 \| time until the survivor`},
@@ -128,7 +128,7 @@ var sections = []section{
 	{
 		title: "Inside applications",
 		text: "*Host profiles* simulate the transport, timing and delegates of an application; Serf " +
-			"runs with Consul's merge rule, and ckit and dskit probe every 5 s. Unless the row says " +
+			"runs with Consul's merge rule, and Grafana's ckit and dskit probe every 5 s. Unless the row says " +
 			"otherwise, 1 of 6 hosts vanishes. Each ratio is this library's median time until all " +
 			"healthy nodes have removed the failed nodes, divided by the median of v0.7.0. A cell " +
 			"gives a fresh cluster, and then an *aged* cluster that has lost 300 workers. The goal " +
@@ -229,7 +229,7 @@ var sections = []section{
 		rows: []rowSelector{
 			{"256 nodes join through one seed simultaneously: time to converge", `^All nodes join .*, N=256 \| time to converge`},
 			{"1,024 CPU-limited nodes join simultaneously: time to converge", `^Two CPUs .*, N=1024 \| time to converge`},
-			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time from then until traffic is back to idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
+			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time from the release until traffic is idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
 			{"10 of 256 nodes crash, with half the CPU that they need: time until traffic is back to idle", `^Two CPUs at half .*\| time until traffic`},
 			{"1 of 1,250 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=1250 .*after the crash`},
 			{"5,000 nodes join simultaneously: time to converge", `^One CPU per 50 .*, N=5000 .*after the joins`},

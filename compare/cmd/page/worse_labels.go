@@ -20,7 +20,7 @@ var worseLabels = map[string]string{
 	"seed 1798560825, compared with v0.7.0: false positives": "Rolling restart of 6 ckit nodes in pairs, with probing disabled: false positives per run",
 
 	// profiles.txt
-	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: *unsent packets*, which the transport drops or fails to deliver",
+	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: *unsent packets* per run, which the transport drops or cannot deliver",
 	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held half of the time: unsent packets",
 	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
 	"ckit/aged/busy: unsent packets":   "The same with 5 processes, whose traffic is held half of the time",
