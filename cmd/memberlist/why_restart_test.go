@@ -284,3 +284,35 @@ func TestWhyDoesNotRedateJournalAfterColdStart(t *testing.T) {
 		require.Contains(t, out, crashedAt.UTC().Format("2006-01-02 15:04"))
 	})
 }
+
+// All hosts but one go silent in turn, and return. The survivor has then declared all of its peers
+// dead, as an isolated node would.
+func TestWhyDoesNotBlameSurvivorOfSuccessiveCrashes(t *testing.T) {
+	t.Parallel()
+	for run := range numRuns(4, 12) { // chance decides which member declares the first death
+		t.Run(strconv.Itoa(run), func(t *testing.T) {
+			t.Parallel() // the nodes wait for the disk
+			synctest.Test(t, func(t *testing.T) {
+				c := newSavingCluster(t, 3, 3)
+				time.Sleep(time.Duration(run) * 700 * time.Millisecond)
+				for node := range 2 {
+					require.NoError(t, c.nodes[node].Shutdown())
+					c.change(func() { delete(c.endpoints, c.addrs[node]) })
+					await(t, func() bool { return c.nodes[2].NumMembers() == 2-node })
+					time.Sleep(3 * time.Second)
+				}
+				c.start(0, 0)
+				c.start(1, 0)
+				time.Sleep(3 * time.Second)
+				found, err := c.why(externalHost)
+				require.NoError(t, err)
+				var names []string
+				for _, i := range found {
+					require.Equal(t, "restarted", i.Kind, i.Text)
+					names = append(names, i.Nodes...)
+				}
+				require.ElementsMatch(t, []string{faultyName(0), faultyName(1)}, names)
+			})
+		})
+	}
+}
