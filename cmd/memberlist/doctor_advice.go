@@ -1,31 +1,37 @@
 package main
 
-// This file words doctor's advice for a response that did not arrive. Silence has many causes, so
-// the advice names those that fit what was observed, and makes each remedy conditional. Only a
-// refused connection shows that a process is not listening.
+// This file words the advice for a response that did not arrive. Silence has many causes, so the
+// advice begins with the step that checks the likeliest one, omits those that the observations rule
+// out, and ends with packet loss and slowness, which fit any timeout.
 
 import (
 	"errors"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/memberlist/memberlist"
 )
 
 const (
-	// retryAdvice tells the user how to distinguish packet loss and slowness from a lasting fault.
-	retryAdvice = lossOrSlowness + " To find out, run this command again with a longer -timeout."
+	// retryAdvice ends the advice for a timeout.
+	retryAdvice = "Otherwise suspect packet loss or a slow host, and retry with a longer -timeout."
 	// logAdvice is for a node that responds to some requests over TCP, but not to others.
-	logAdvice = retryAdvice + " If the result is the same, check the node's log for the reason."
-	// stalledStreamAdvice ends a sentence about a connection that is accepted, but not served.
-	stalledStreamAdvice = "check the node's log for a lack of file descriptors, and the path for an MTU black hole, which drops only large packets."
+	logAdvice = "Check the node's log for the reason. " + retryAdvice
+	// stalledStreamAdvice names the faults that stall a connection, but do not affect UDP pings.
+	stalledStreamAdvice = "Check the node's log for a lack of file descriptors, and the path for an MTU black hole, which drops only large packets."
+	// exitedAdvice is for a refused connection.
+	exitedAdvice = "Its host is up, but nothing is listening on that port, so the process has probably exited. Restart it."
+	// hungAdvice is for a connection that is accepted, but not served.
+	hungAdvice = "Check whether the process is hung or stopped, because its host still accepts connections."
+	// downAdvice is for a connection that is neither accepted nor refused.
+	downAdvice = "Check whether its host is running, and then the firewalls and routes on the way to it."
+	// rejoinAdvice follows the advice to repair the network between two sides of a cluster.
+	rejoinAdvice = "If they have not merged a few minutes after the repair, join them again."
 )
 
 // blockedPortAdvice returns the advice for a member that responds, but not over the given protocol.
 func blockedPortAdvice(protocol string) string {
-	return retryAdvice + " If the result is the same, check that its port is open for " + protocol +
-		" in its host's firewall and along the path."
+	return "Check that its port is open for " + protocol + " in its host's firewall and along the path."
 }
 
 // adviceForFailedStream returns the advice for a node that acks pings, but did not return its
@@ -35,48 +41,57 @@ func (p *checkedNode) adviceForFailedStream() string {
 	case errors.Is(p.err, syscall.EADDRNOTAVAIL):
 		return "The error comes from this host, which may be out of local ports."
 	case p.acceptsConnections() && errors.Is(p.err, memberlist.ErrTimeout):
-		return "Its host accepts connections, so the port is open. " + retryAdvice + " If the result is the same, " + stalledStreamAdvice
+		return stalledStreamAdvice + " " + retryAdvice
 	case p.acceptsConnections(), p.pingsUseTCP():
 		return logAdvice
 	case isRefused(p.err):
-		return "A firewall may be rejecting TCP, or the port may be forwarded only for UDP."
+		return "Check its host's firewall for a rule that rejects TCP. If its port is forwarded, forward TCP as well as UDP."
 	}
-	return blockedPortAdvice("TCP")
+	return sentences(blockedPortAdvice("TCP"), delayHint(p.err))
 }
 
 // adviceForUnresponsive returns the advice for a node that responds to neither pings nor streams.
 // It also returns the member if the advice is to consider removing it.
 func (p *checkedNode) adviceForUnresponsive(nodes []*checkedNode) (advice string, remove *checkedNode) {
-	const (
-		exited = "Its host is up, but nothing is listening on that port, so the process has probably exited."
-		silent = "Its host accepts connections, but no member list arrived. " + retryAdvice
-		down   = "Its host or the network may be down, or packets may be getting lost."
-		hung   = "check whether the process is hung or stopped, and " + stalledStreamAdvice
-	)
+	isMember := func(other *checkedNode) bool { return other.node.Name != "" }
 	switch {
-	case p.node.Name == "": // given on the command line, but not in any member list
-		var cause, check string
-		switch {
-		case isRefused(p.err):
-			cause, check = exited, "Restart it."
-		case isReset(p.err):
-			cause, check = "Its host accepts connections, but then resets them.", delayHint(p.err)+" "+tunnelHint
-		case !p.acceptsConnections():
-			cause = down
-		default: // without a member list, nothing shows that the process should respond
-			cause, check = silent, "If the flags are right and the result is the same, "+hung
-		}
-		advice = joinSentences(strings.TrimSuffix(cause, "."), p.transport.hint(p.err), check, p.transport.portHint(p.Addr))
-		if !slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.node.Name != "" }) {
-			advice += " To learn more, add the address of another member to this command."
-		}
-		return advice, nil
+	case !isMember(p) && slices.ContainsFunc(nodes, isMember):
+		return sentences(p.adviceForAddress(), delayHint(p.err)), nil
+	case !isMember(p):
+		return sentences(p.adviceForAddress(), "To learn more, add the address of another member to this command.", delayHint(p.err)), nil
 	case p.isLocal() && slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }):
 		return "Other hosts cannot reach that address. Set Config.AdvertiseAddr on " + p.Name + ".", nil
+	case isRefused(p.err) && p.isAliveToOthers(nodes):
+		return "Check the firewalls on the way to it for a rule that rejects its port, because the members still list it as alive. " +
+			"Otherwise the process has probably exited in the last few seconds.", nil
 	case isRefused(p.err):
-		return exited + " Restart it.", p
+		return exitedAdvice, p
+	case p.acceptsConnections() && p.pingsUseTCP():
+		return sentences(hungAdvice, stalledStreamAdvice, retryAdvice), nil
 	case p.acceptsConnections():
-		return silent + " If the result is the same, " + hung, nil
+		return sentences(hungAdvice, retryAdvice), nil
 	}
-	return down + " If the node has moved, add its new address to this command.", p
+	return sentences(downAdvice, "If the node has moved, add its new address to this command.", delayHint(p.err)), p
+}
+
+// isAliveToOthers reports whether some member returned its list, and none of the lists has p as
+// suspect or dead.
+func (p *checkedNode) isAliveToOthers(nodes []*checkedNode) bool {
+	hasList := slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.list != nil })
+	return hasList && p.node.State == memberlist.StateAlive && len(accusers(p.Name, nodes)) == 0
+}
+
+// adviceForAddress returns the advice, without delayHint, for an unresponsive address from the
+// command line. No member list confirms that address, so the port or a flag may be wrong too.
+func (p *checkedNode) adviceForAddress() string {
+	advice := downAdvice
+	switch {
+	case isRefused(p.err):
+		advice = exitedAdvice
+	case isReset(p.err):
+		advice = "Its host accepts connections, but then resets them. " + tunnelHint
+	case p.acceptsConnections():
+		advice = hungAdvice
+	}
+	return sentences(advice, p.transport.hint(p.err), p.transport.portHint(p.Addr))
 }

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -80,7 +81,7 @@ func (c *lossyConn) Write(b []byte) (int, error) {
 }
 
 // namesLoss matches a text that names packet loss as a cause.
-const namesLoss = `(?i)packet loss|getting lost|being lost`
+const namesLoss = `(?i)packet loss`
 
 // blamesOtherCause matches a text that takes one cause of a missing response for granted.
 const blamesOtherCause = `(?i)restart it|open its port|different name|not named|Two nodes`
@@ -250,8 +251,148 @@ func TestDoctorDoesNotCallMovedMemberDuplicate(t *testing.T) {
 			newAddr := n.startNode("pod").LocalNode().Address()
 			out, _, status := n.runCLI("doctor", nodes[0].LocalNode().Address(), newAddr)
 			require.Equal(t, exitProblem, status)
-			require.Contains(t, out, "An ack came only from "+newAddr)
+			require.Contains(t, out, "It responds only at "+newAddr)
 			require.NotRegexp(t, "Two nodes are named|Config.Name|Restart|forget|starved", out)
 		})
 	}
+}
+
+// withDialError returns an environment in which every connection to addr fails with err.
+func (n *testNetwork) withDialError(addr string, err error) environment {
+	env := n.environment()
+	dial := env.dial
+	env.dial = func(ctx context.Context, to string) (net.Conn, error) {
+		if to == addr {
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
+		}
+		return dial(ctx, to)
+	}
+	return env
+}
+
+// requireOrderedAdvice checks that the first sentence of advice has the step, and that packet loss
+// comes once, after all other causes.
+func requireOrderedAdvice(t *testing.T, advice, step string) {
+	t.Helper()
+	first, _, _ := strings.Cut(advice, ". ")
+	require.Contains(t, first, step)
+	require.Equal(t, 1, strings.Count(strings.ToLower(advice), "packet loss"), advice)
+	causes, _, _ := strings.Cut(strings.TrimSpace(advice), " If it is gone for good")
+	require.True(t, strings.HasSuffix(causes, retryAdvice), advice)
+}
+
+func TestAdviceBeginsWithLikeliestCause(t *testing.T) {
+	for name, fault := range map[string]struct {
+		addr      func(n *testNetwork, healthy string) string // what the faulty member advertises
+		dialError error
+		step      string
+		ruledOut  string
+		commands  []string // those that notice the fault, besides doctor
+	}{
+		"stopped process": {
+			addr: func(n *testNetwork, _ string) string { return n.unresponsiveAddr() },
+			step: "hung or stopped", ruledOut: "descriptors|MTU|firewall", commands: []string{"ping", "members"},
+		},
+		"UDP firewall": {
+			addr: func(n *testNetwork, healthy string) string { return n.streamsOnly(healthy) },
+			step: "open for UDP", ruledOut: "stopped|exited", commands: []string{"ping"},
+		},
+		"TCP firewall": {
+			addr: func(_ *testNetwork, healthy string) string { return healthy }, dialError: os.ErrDeadlineExceeded,
+			step: "open for TCP", ruledOut: "stopped|exited|descriptors|MTU",
+		},
+		"switched-off host": {
+			addr: func(n *testNetwork, _ string) string { return n.closedAddr() }, dialError: os.ErrDeadlineExceeded,
+			step: "whether its host is running", ruledOut: "stopped|exited|descriptors|MTU", commands: []string{"ping", "members"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				a := n.startNode("a", withoutProbes)
+				var addr string
+				join(t, n.startNode("b", withoutProbes, func(cfg *memberlist.Config) {
+					addr = fault.addr(n, endpointOf(cfg).advertised.String())
+					advertising(addr)(cfg)
+				}), a)
+				env := n.environment()
+				if fault.dialError != nil {
+					env = n.withDialError(addr, fault.dialError)
+				}
+				out, status := runIn(t, env, "doctor", "-json", a.LocalNode().Address())
+				findings := parseFindings(t, out, "", status)
+				require.Len(t, findings, 1)
+				for _, f := range findings {
+					requireOrderedAdvice(t, f.Advice, fault.step)
+					require.NotRegexp(t, fault.ruledOut, f.Advice)
+				}
+				for _, command := range fault.commands {
+					out, _ := runIn(t, env, command, addr)
+					_, advice, _ := strings.Cut(out, ". ") // after the observation
+					advice, _, _ = strings.Cut(advice, "To try the default port")
+					requireOrderedAdvice(t, advice, fault.step)
+					require.NotRegexp(t, fault.ruledOut, advice)
+				}
+			})
+		})
+	}
+}
+
+func TestWhyAdviceBeginsWithLikeliestCause(t *testing.T) {
+	for key, step := range map[wordingKey]string{
+		{kindFrozen, variantHung}:         "hung or stopped",
+		{kindUDPBlocked, variantNone}:     "firewalls",
+		{kindTCPBlocked, variantNone}:     "firewalls",
+		{kindOneWay, variantNone}:         "firewall",
+		{kindUnknown, variantUnreachable}: "its host is running",
+	} {
+		first, _, _ := strings.Cut(inflect(wordings[key].advice, []string{"x"}), ". ")
+		require.Contains(t, first, step)
+		require.NotRegexp(t, "loss|lost|load", first)
+	}
+}
+
+// The firewall rejects both protocols, but only from the host on which the command runs.
+func TestDoctorSuspectsFirewallIfLiveMemberRefusesConnections(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "b", "c"})
+		env := n.withDialError(nodes[2].LocalNode().Address(), syscall.ECONNREFUSED)
+		n.Cut("c", "operator")
+		out, status := runIn(t, env, "doctor", "-json", nodes[0].LocalNode().Address())
+		advice := parseFindings(t, out, "", status)["silent"].Advice
+		require.Regexp(t, "^Check the firewalls", advice)
+		require.NotRegexp(t, "(?i)restart|forget", advice)
+	})
+}
+
+func TestDoctorFindsDuplicateNameWithoutUDP(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "x"})
+		first, second := nodes[1].LocalNode().Address(), n.startNode("x").LocalNode().Address()
+		n.SetLoss(1)
+		conflict := n.runDoctor(first, second)["name"]
+		require.Contains(t, conflict.Text, "Two nodes are named x")
+		require.NotContains(t, conflict.Advice, "to this command")
+	})
+}
+
+// A dial fails with the error of its context, which doctor must let expire rather than cancel.
+func TestDoctorReportsSilentAddressAsTimeout(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		const silent = "10.0.0.9:7946"
+		addr, env := n.startNode("a").LocalNode().Address(), n.environment()
+		dial := env.dial
+		env.dial = func(ctx context.Context, to string) (net.Conn, error) {
+			if to != silent {
+				return dial(ctx, to)
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		for range 20 { // timers that expire together run in a random order
+			out, status := runIn(t, env, "doctor", "-json", addr, silent)
+			f := parseFindings(t, out, "", status)["silent"]
+			require.NotContains(t, f.Text, "canceled")
+			require.Regexp(t, `\.$`, f.Advice)
+		}
+	})
 }

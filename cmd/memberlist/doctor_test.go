@@ -570,8 +570,7 @@ func TestAdviceQuotesNamesForShell(t *testing.T) {
 		require.NoError(t, err, word)
 		require.Equal(t, name+"|", string(out), word)
 	}
-	p := &checkedNode{nodeInfo: nodeInfo{Name: "-x y"}}
-	require.Equal(t, " -- '-x y'", p.asArgument())
+	require.Equal(t, "-- '-x y'", asArguments("-x y"))
 }
 
 // Members with the same accusers share a finding, and so do the two sides of a partition.
@@ -602,6 +601,8 @@ func TestAdviceRepeatsAccessFlagsWithoutKeys(t *testing.T) {
 	c.clusterFlags()
 	require.NoError(t, c.flags.Parse([]string{"-tls-ca", "my ca.pem", "-key", "secret", "-tls-key", "/dev/fd/63", "-timeout", "1s", "addr"}))
 	require.Equal(t, `-key "${MEMBERLIST_KEY:?}" -tls-ca 'my ca.pem' -tls-key "${TLS_KEY_FILE:?}" `, accessFlags(c.flags))
+	require.NoError(t, c.flags.Set("timeout", "20"))
+	require.Contains(t, accessFlags(c.flags), "-timeout 20s ", "a slow cluster needs it for every command")
 }
 
 // A dead member is listed until it is forgotten.

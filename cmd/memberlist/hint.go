@@ -14,9 +14,10 @@ import (
 
 // hint suggests a remedy for an error from a node: a flag that is missing, or another port.
 func (c *command) hint(err error) string {
-	var flagHint, transportHint, addressHint string
-	if c.flags.Lookup("transport") != nil {
-		transportHint = c.transport.hint(err)
+	var flagHint, causeHint, addressHint, lossHint, retry string
+	if c.flags.Lookup("transport") != nil { // the command sends requests to a node
+		causeHint = sentences(timeoutHint(err), c.transport.hint(err))
+		lossHint = delayHint(err)
 	}
 	var otherService *memberlist.UnknownProtocolError
 	switch {
@@ -30,27 +31,37 @@ func (c *command) hint(err error) string {
 	case errors.Is(err, memberlist.ErrLabelMismatch), errors.Is(err, memberlist.ErrTLSMismatch):
 		addressHint = tunnelHint
 	case errors.Is(err, memberlist.ErrTimeout), errors.Is(err, errNotCkit), c.transport != transportStandard && isRefused(err):
-		addressHint = c.portHint(err)
+		addressHint, retry = c.portHint(err)
 	case errors.As(err, &otherService) && strings.HasPrefix(otherService.Prefix, "HTTP/"):
 		flagHint = ". That port belongs to a web server"
-		addressHint = c.portHint(err)
+		addressHint, retry = c.portHint(err)
 	}
-	return joinSentences(flagHint, delayHint(err), transportHint, addressHint)
+	return joinSentences(flagHint, causeHint, addressHint, lossHint, retry)
 }
 
-// lossOrSlowness names the causes that fit any missing response.
-const lossOrSlowness = "Packets may be getting lost, or a host may be slow."
+// timeoutHint returns the first step after a request to a node has timed out, and "" for any other error.
+func timeoutHint(err error) string {
+	switch {
+	case !errors.Is(err, memberlist.ErrTimeout):
+		return ""
+	case errors.As(err, new(*net.DNSError)):
+		return "Check this host's DNS resolver."
+	case errors.As(err, new(*memberlist.UnreachableError)):
+		return downAdvice
+	}
+	return hungAdvice
+}
 
 // delayHint returns a sentence that names packet loss and slowness if they can cause err, and
-// otherwise "". A node closes a connection whose request has not arrived within its TCPTimeout,
-// just as it does for a wrong label.
+// otherwise "". It follows the advice on other causes. A node closes a connection whose request has
+// not arrived within its TCPTimeout, just as it does for a wrong label.
 func delayHint(err error) string {
 	nodeTimedOut := errors.As(err, new(*memberlist.RemoteError)) && strings.Contains(err.Error(), "timeout")
 	switch {
 	case nodeTimedOut:
 		return "The request reached the node too late, which packet loss or a slow host can cause."
 	case errors.Is(err, memberlist.ErrTimeout):
-		return "Packet loss or a slow host can cause this, so try a longer -timeout."
+		return retryAdvice
 	case errors.Is(err, memberlist.ErrLabelMismatch), isClosedByPeer(err):
 		return "If this happens only sometimes, suspect packet loss or a slow host."
 	}
@@ -58,12 +69,16 @@ func delayHint(err error) string {
 }
 
 // joinSentences appends the sentences that are not empty to a text that lacks its final period.
-func joinSentences(text string, sentences ...string) string {
-	sentences = slices.DeleteFunc(sentences, func(sentence string) bool { return sentence == "" })
-	if len(sentences) == 0 {
-		return text
+func joinSentences(text string, more ...string) string {
+	if rest := sentences(more...); rest != "" {
+		return text + ". " + rest
 	}
-	return text + ". " + strings.Join(sentences, " ")
+	return text
+}
+
+// sentences joins the sentences that are not empty.
+func sentences(all ...string) string {
+	return strings.Join(slices.DeleteFunc(all, func(sentence string) bool { return sentence == "" }), " ")
 }
 
 // hint returns a sentence that names -transport if a node with a transport other than t would cause
@@ -114,20 +129,23 @@ func (c *command) keyHint() string {
 	return ": set -key-file, -key or MEMBERLIST_KEY"
 }
 
-// portHint suggests another port than the one that err mentions, with the command that tries it if
-// that is the default port.
-func (c *command) portHint(err error) string {
+// portHint suggests another port than the one that err mentions. If that is the default port and an
+// argument has the wrong one, it also returns a sentence that ends with the corrected command.
+func (c *command) portHint(err error) (hint, retry string) {
 	addr, _, _ := strings.Cut(err.Error(), ": ")
-	hint := c.transport.portHint(addr)
+	hint = c.transport.portHint(addr)
 	if hint == "" || c.transport != transportStandard {
-		return hint
+		return hint, ""
 	}
 	_, port, _ := net.SplitHostPort(addr)
 	args := make([]string, len(c.args))
 	for i, arg := range c.args {
 		args[i] = strings.TrimSuffix(arg, ":"+port)
 	}
-	return fmt.Sprintf("%s To try the default port, run: memberlist %s %s%s", hint, c.flags.Name(), accessFlags(c.flags), quoted(args...))
+	if slices.Equal(args, c.args) { // the port came from a flag or an SRV record
+		return hint, ""
+	}
+	return hint, "To try the default port, run: memberlist " + c.flags.Name() + " " + givenFlags(c.flags) + asArguments(args...)
 }
 
 // tlsHint follows the error that a node uses TLS.

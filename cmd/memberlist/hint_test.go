@@ -4,6 +4,8 @@ package main
 
 import (
 	"encoding/hex"
+	"flag"
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -27,4 +29,20 @@ func TestHintNamesMissingOrSurplusKey(t *testing.T) {
 		_, stderr, _ = n.runCLI("members", "-key", hex.EncodeToString([]byte(key)), addr)
 		require.Contains(t, stderr, "retry without a key)\n")
 	})
+}
+
+func TestHintRepeatsCommandWithDefaultPort(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		_, stderr, _ := n.runCLI("why", "-json", "-since", "2026-12-22 03:00", "-timeout", "2s", "--", n.unresponsiveAddr(), "-x")
+		require.Contains(t, stderr, "run: memberlist why -json=true -since '2026-12-22 03:00' -timeout 2s -- 127.0.0.1 -x\n")
+	})
+}
+
+// Without the port in an argument, the same command would only fail again.
+func TestHintOmitsCommandThatItCannotCorrect(t *testing.T) {
+	c := &command{flags: flag.NewFlagSet("members", flag.ContinueOnError), args: []string{"dnssrv+_gossip._tcp.example.com"}}
+	c.clusterFlags()
+	hint := c.hint(fmt.Errorf("10.0.0.5:8080: %w", memberlist.ErrTimeout))
+	require.Contains(t, hint, "the gossip port")
+	require.NotContains(t, hint, "run:")
 }

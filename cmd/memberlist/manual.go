@@ -64,7 +64,7 @@ Nodes outside the member list were not checked. To check one, add its address to
 With -transport ckit, pings travel on streams, so the delivery of packets was not checked.
 
 $ memberlist doctor -label shop 10.0.0.5
-memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). If this happens only sometimes, suspect packet loss or a slow host. For Mimir, Loki or Tempo, set -transport dskit; for Alloy, -transport ckit; for Alertmanager with TLS, -transport alertmanager. If the address is a tunnel or a proxy, the node behind it may be down.
+memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). For Mimir, Loki or Tempo, set -transport dskit; for Alloy, -transport ckit; for Alertmanager with TLS, -transport alertmanager. If the address is a tunnel or a proxy, the node behind it may be down. If this happens only sometimes, suspect packet loss or a slow host.
 `,
 	"why": `
 It reads the members' journals of recent changes, and prints each incident with its cause and what to do. With names, it
@@ -158,12 +158,12 @@ ack from 10.0.0.5:7946 in 412µs
 
 $ memberlist ping 10.0.0.9
 no ack from 10.0.0.9:7946
-10.0.0.9:7946: dial tcp 10.0.0.9:7946: connect: connection refused
+10.0.0.9:7946: dial tcp 10.0.0.9:7946: connect: no route to host. Check whether its host is running, and then the firewalls and routes on the way to it.
 `,
 	"forget": `
 ADDR is any live member, and NAME is a dead member that is gone for good. As with "serf force-leave", all nodes stop trying
 to reconnect to it. It is briefly listed as left, and can rejoin if it is restarted. A running member cannot be removed.
-Serf and Consul keep a list of their own, from which only their force-leave command removes a member.
+Serf, Consul and Nomad keep a list of their own, from which only their force-leave command removes a member.
 
 The exit status is 0 on success and 2 on error.
 

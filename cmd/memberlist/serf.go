@@ -1,36 +1,78 @@
 package main
 
-// This file recognizes Serf agents. Serf keeps a member list of its own on top of memberlist's, so
-// it still lists a member as failed after memberlist has dropped or forgotten that member.
+// This file recognizes the applications that use Serf. Serf keeps a member list of its own on top
+// of memberlist's, so it still lists a member as failed after memberlist has dropped or forgotten
+// that member.
 
-import "github.com/memberlist/memberlist"
+import (
+	"strings"
 
-// serfProgram is the program that manages a Serf agent, or "" if a node is not a Serf agent.
-type serfProgram string
+	"github.com/memberlist/memberlist"
+)
 
-// serfProgramOf returns the program of the node that has the given metadata.
-func serfProgramOf(meta []byte) serfProgram {
-	tags, isSerf := parseSerfTags(meta)
-	isConsulRole := tags["role"] == "consul" || tags["role"] == "node"
-	switch {
-	case !isSerf:
-		return ""
-	case isConsulRole && tags["dc"] != "" && tags["vsn"] != "":
-		return "consul"
-	}
-	return "serf"
+// serfPool holds the commands that manage one kind of Serf cluster.
+type serfPool struct {
+	listFailed string // tells the user how to list the failed members
+	howToRun   string // introduces forceLeave, after the words "remove it"
+	forceLeave string // the command that removes a failed member, without that member's name
 }
 
-// serfProgramIn returns the program of the first Serf agent in a member list.
-func serfProgramIn(nodes []memberlist.NodeState) serfProgram {
+var (
+	consulLANPool = &serfPool{
+		listFailed: `List the failed members with "consul members -status failed"`,
+		howToRun:   "by running this on the host of an agent:",
+		forceLeave: "consul force-leave",
+	}
+	consulWANPool = &serfPool{
+		listFailed: `List the failed members with "consul members -wan -status failed" on the host of a server`,
+		howToRun:   "by running this on the host of a server with Consul 1.11 or later:",
+		forceLeave: "consul force-leave -wan",
+	}
+	nomadPool = &serfPool{
+		listFailed: `Look for failed members with "nomad server members" on the host of a server`,
+		howToRun:   "by running this on the host of a server:",
+		forceLeave: "nomad server force-leave",
+	}
+	// The tags do not tell the serf program from another application that embeds Serf.
+	otherSerfPool = &serfPool{
+		listFailed: `Look for failed members in the application's own member list (for the serf program, "serf members -status failed")`,
+		howToRun:   "from the application's own member list. If the application is the serf program, run this on the host of an agent:",
+		forceLeave: "serf force-leave",
+	}
+)
+
+// serfPoolOf returns the pool of a node, or nil if its metadata does not hold Serf's tags.
+func serfPoolOf(node *memberlist.Node) *serfPool {
+	tags, isSerf := parseSerfTags(node.Meta)
+	isConsul := tags["dc"] != "" && tags["vsn"] != ""
+	// Consul appends the data center to a server's name in the WAN pool, and announces the port of
+	// that pool only in the LAN pool.
+	isInWAN := strings.HasSuffix(node.Name, "."+tags["dc"]) && tags["wan_join_port"] == ""
+	switch role := tags["role"]; {
+	case !isSerf:
+		return nil
+	case role == "nomad" && tags["region"] != "":
+		return nomadPool
+	case role == "consul" && isConsul && isInWAN:
+		return consulWANPool
+	case (role == "consul" || role == "node") && isConsul:
+		return consulLANPool
+	}
+	return otherSerfPool
+}
+
+// serfPoolIn returns the pool of the first node with Serf's tags in a member list, or nil.
+func serfPoolIn(nodes []memberlist.NodeState) *serfPool {
 	for i := range nodes {
-		if program := serfProgramOf(nodes[i].Meta); program != "" {
-			return program
+		if pool := serfPoolOf(&nodes[i].Node); pool != nil {
+			return pool
 		}
 	}
-	return ""
+	return nil
 }
 
-// forceLeave returns the command that removes a failed member from Serf's list. argument is the
-// result of asArgument, or a placeholder after a space.
-func (p serfProgram) forceLeave(argument string) string { return string(p) + " force-leave" + argument }
+// removal tells the user how to remove the named member from Serf's list. It begins in the middle
+// of a sentence, and ends with the separator and a command.
+func (p *serfPool) removal(name, separator string) string {
+	return "remove it " + p.howToRun + separator + p.forceLeave + " " + asArguments(name)
+}

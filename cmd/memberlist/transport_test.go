@@ -312,7 +312,7 @@ func TestTransportWithWrongFlagsIsHarmless(t *testing.T) {
 						out, status := c.run(command, flags, addr)
 						require.NotZero(t, status, "%s %v: %s", command, flags, out)
 						require.Contains(t, out, "-transport", "%s %v", command, flags)
-						require.NotRegexp(t, "(?i)restart|network may be down", out, "%s %v", command, flags)
+						require.NotRegexp(t, "(?i)restart|whether its host is running", out, "%s %v", command, flags)
 						require.Less(t, c.numAllocated.Swap(0), int64(256<<10), "%s %v", command, flags)
 					}
 				}
@@ -346,7 +346,7 @@ func TestDoctorWithoutTransportFlagSparesAlertmanager(t *testing.T) {
 	var out string
 	await(t, func() bool { // on a busy host, the timeout can expire before the request is sent
 		out, _, _ = runCLI(t, "doctor", "-timeout", "1s", "-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, listener.Addr().String())
-		return c.numAllocated.Load() > 0 && !strings.Contains(out, "network may be down")
+		return c.numAllocated.Load() > 0 && !strings.Contains(out, "whether its host is running")
 	})
 	require.Less(t, c.numAllocated.Load(), int64(1<<20))
 	require.Contains(t, out, "-transport alertmanager")
@@ -394,5 +394,5 @@ func TestDoctorNamesTransportFlagAfterReset(t *testing.T) {
 	}()
 	advice := runDoctor(t, listener.Addr().String())["silent"].Advice
 	require.Contains(t, advice, "-transport dskit")
-	require.NotContains(t, advice, "network may be down")
+	require.NotContains(t, advice, "whether its host is running")
 }

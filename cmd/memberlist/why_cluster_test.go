@@ -576,3 +576,28 @@ func TestWhyReportsItsOwnDialError(t *testing.T) {
 		require.Contains(t, found[0].Text, errNoDescriptors.Error())
 	})
 }
+
+// The member's own connections still work, so it rejoins now and then, as after a restart.
+func TestWhyNamesFirewallThatRejectsRunningMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFaultyCluster(t, 4)
+		c.change(func() {
+			c.drops = func(_, to int, tcp bool) bool { return to == 0 && !tcp }
+			c.dialError = func(_, to int) error {
+				if to == 0 {
+					return syscall.ECONNREFUSED
+				}
+				return nil
+			}
+		})
+		time.Sleep(2 * time.Minute)
+		found, err := c.why(externalHost)
+		require.NoError(t, err)
+		require.Contains(t, kindsOf(found), "restarted")
+		for _, i := range found {
+			if i.Kind == "restarted" {
+				require.Contains(t, i.Advice, "a firewall rejects its port")
+			}
+		}
+	})
+}

@@ -29,15 +29,16 @@ const (
 	removedAdvice = "No action is needed, because {it is no longer a member|they are no longer members}."
 )
 
-// The advice for what is inferred from missing responses. Several causes fit each observation, and
-// journals do not record a node's errors, so the advice refers to the logs.
+// The advice for what is inferred from missing responses. Several causes fit each observation, so
+// the likeliest comes first. Journals do not record a node's errors, so the advice refers to the logs.
 const (
-	networkAdvice = "Check {its log|their logs} for errors in sending, and then the network interface, switch port, routes and " +
-		"firewall of {its host|their hosts}."
-	udpAdvice = "Either UDP is blocked, or packets are lost or handled too late. Check the nodes' logs for errors in sending, " +
-		"and then the firewalls, packet loss and MTU along the path, and the load of the hosts."
-	tcpAdvice = "The logs of the connecting nodes have the error. Possible causes are a lack of file descriptors at either end, " +
-		"an MTU black hole, packet loss, an overloaded process, and a firewall that blocks the memberlist port."
+	networkAdvice = "Check the network interface, switch port, routes and firewall of {its host|their hosts}, " +
+		"and {its log|their logs} for errors in sending."
+	udpAdvice = "Check that the firewalls along the path allow UDP on the memberlist port. " +
+		"If they do, check the nodes' logs for errors in sending, and the path's MTU. " + lossAdvice
+	tcpAdvice = "Check that the firewalls along the path allow TCP on the memberlist port. If they do, read the error in the " +
+		"logs of the connecting nodes, and look for a lack of file descriptors or an MTU black hole. " + lossAdvice
+	lossAdvice = "Otherwise suspect packet loss or an overloaded host."
 )
 
 // The sentences about rejected certificates, which doctor uses too.
@@ -82,10 +83,13 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindRestarted, variantNone}: {
 		"WHO restarted",
 		"If this was not planned, check the application's log for a crash and the kernel log for an out-of-memory kill."},
+	{kindRestarted, variantRefusing}: {
+		"WHO refused connections and then rejoined, so {it has|they have} probably restarted",
+		crashAdvice + " If the {process|processes} kept running, a firewall rejects {its port|their ports}."},
 	{kindRestarted, variantReplaced}: {
 		"WHO {was|were} replaced: {its address now belongs to another member|their addresses now belong to other members}",
-		"This is normal for an application that generates a name at each start. If the restart was not planned, " +
-			"check the application's log for a crash and the kernel log for an out-of-memory kill."},
+		"If this restart under a new name was not planned, check the application's log for a crash and the kernel log for " +
+			"an out-of-memory kill. If the old process is still running, it advertises a wrong address."},
 	{kindEnded, variantNone}: {
 		"WHO {is|are} STATE; {its host refuses|their hosts refuse} connections, so the {process has|processes have} probably exited",
 		crashAdvice + " Then restart {it|them}."},
@@ -97,8 +101,7 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"Check whether the host was suspended, migrated or out of memory or CPU at that time, or whether the process was stopped."},
 	{kindFrozen, variantHung}: {
 		"WHO {is|are} STATE; {its host accepts|their hosts accept} connections, but the {process does|processes do} not respond",
-		"The process may be stopped, starved of CPU or out of file descriptors, or the path may lose packets. " +
-			"Check its state and its log before you restart it."},
+		"Check whether the {process is|processes are} hung or stopped, and read {its log|their logs} before you restart {it|them}. " + lossAdvice},
 	{kindSlow, variantNone}: {
 		"WHO stalled repeatedly, for LASTED in total",
 		"The process probably gets too little CPU time. Raise the container's CPU limit, or move other work off the host."},
@@ -107,8 +110,8 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		networkAdvice + " If they work, check whether the other members were down."},
 	{kindOneWay, variantNone}: {
 		"WHO received packets from other members, but got no response to {its|their} own for LASTED",
-		"Outgoing packets are probably being dropped or delayed. Check {its log|their logs} for errors in sending, " +
-			"and then the load of {its host|their hosts} and the firewall, routes and packet loss toward the other members."},
+		"Check the firewall and routes from {its host|their hosts} to the other members, " +
+			"and {its log|their logs} for errors in sending. " + lossAdvice},
 	{kindSplit, variantNone}: {
 		"The cluster was partitioned, with ONESIDE on one side and OTHERSIDE on the other",
 		"Check the switches, routes and firewalls between the two sides."},
@@ -130,7 +133,10 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"Check their hosts for a high load, and the path between them for packet loss."},
 	{kindUnknown, variantUnreachable}: {
 		"WHO {is|are} STATE and unreachable from this host",
-		"The cause is unknown. Check whether {its host is|their hosts are} running, and whether the network is partitioned."},
+		"Check whether {its host is|their hosts are} running, and then the firewalls and routes on the way to {it|them}."},
+	{kindUnknown, variantSharedAddress}: {
+		"WHO stopped responding to probes at {an address|addresses} that another running member advertises too",
+		"Set Config.AdvertiseAddr and AdvertisePort on WHO to {an address of its own|addresses of their own}."},
 	{kindUnknown, variantNoJournal}: {
 		"WHO stopped responding to probes, and {has|have} no journal for that time",
 		"The cause is unknown; check the host's logs. A journal survives a restart only with Config.PeersFile, and hashicorp/memberlist does not keep one."},

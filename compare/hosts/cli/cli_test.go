@@ -94,7 +94,7 @@ func checkHealthy(t *testing.T, c *cluster) {
 				out, status := c.runOn(operatorHost, slices.Concat([]string{c.tool, "doctor", c.addr(0)}, c.flags(wrong))...)
 				assert.NotZero(t, status, "%+v: %s", wrong, out)
 				assert.Contains(t, out, "-transport", "%+v", wrong)
-				assert.NotRegexp(t, "(?i)restart|network may be down", out, "%+v", wrong)
+				assert.NotRegexp(t, "(?i)restart|whether its host is running", out, "%+v", wrong)
 			}
 		})
 	}
