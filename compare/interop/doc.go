@@ -1,5 +1,6 @@
 // Package interop tests clusters in which half of the nodes run github.com/hashicorp/memberlist
 // v0.7.0 and half run this library. It also tests applications that were written for v0.7.0.
+// Package observed compares what an application sees with each library.
 //
 // The main test takes a mixed cluster through these steps in virtual time: joins in both
 // directions, messages of every kind, user state, ping delegate payloads, a partition that leaves
