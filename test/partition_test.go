@@ -3,6 +3,7 @@ package test
 // This file tests how a cluster recovers from partitions, and how it forgets lost nodes.
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -553,4 +554,27 @@ func TestPartitionHealsAfterStallInTransport(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The other members' tombstone reaches n1 in each periodic push/pull. If n1 adopted it, n1 would
+// list the node as lost for a day, because it would reject the node's return too.
+func TestLostOmitsNodeThatAliveDelegateRejects(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.grow(1, func(cfg *memberlist.Config) {
+			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
+				if n.Name == "guest" {
+					return errors.New("no guests")
+				}
+				return nil
+			})
+		})[0]
+		peer := c.grow(2)[1]
+		guest := c.addNode("guest")
+		joinNode(t, guest, peer)
+		time.Sleep(time.Minute)
+		require.NoError(t, guest.Shutdown())
+		time.Sleep(3 * time.Minute)
+		require.Len(t, peer.Lost(), 1)
+		require.Empty(t, m.Lost())
+	})
 }
