@@ -157,7 +157,7 @@ type handover struct {
 	hadLeft  bool // the node had left before this call
 
 	phase      handoverPhase
-	worstRound handoverOutcome // the highest outcome among the rounds that have got an ack
+	worstRound handoverOutcome // the worst outcome among the rounds that have got an ack
 
 	// The leave is announced at announceAt, which the handover may make earlier, but not before
 	// gossipArrivesAt. mayAnnounce is nil once the caller has been notified.

@@ -1,15 +1,13 @@
 package memberlist
 
-// This file defines the outcome of a handover. HandedOver and the warning about unacked data depend
-// on nothing else.
+// This file derives the outcome of a handover, which HandedOver and the warning of Leave report.
 
-// handoverOutcome is what a successful call to Leave has done with the node's data. A higher value
-// takes precedence if several apply.
+// handoverOutcome is what a successful call to Leave has done with the node's data.
 type handoverOutcome uint32
 
 const (
 	outcomeNone    handoverOutcome = iota // Leave has not been called, is running, or has failed
-	outcomeNoData                         // there was nothing to hand over, and a member is listed
+	outcomeNoData                         // there was nothing to hand over
 	outcomeAcked                          // a member has acked all of the data
 	outcomeAlone                          // nothing was handed over, and no member remains
 	outcomeGivenUp                        // the Delegate did not run empty, or an earlier call gave up

@@ -105,8 +105,8 @@ func (r *stateReconciler) exchangeAndReconcile(
 	return exchange(false)
 }
 
-// reconcileBusyText is the error response of earlier versions of this library, which limit the large
-// messages that they send concurrently (W120).
+// reconcileBusyText is the error response of a peer that limits how many large messages it sends
+// concurrently (W120).
 const reconcileBusyText = "other large reconciliation messages are being sent"
 
 // isReconcileBusy reports whether the peer has responded with reconcileBusyText.
