@@ -233,7 +233,7 @@ func (r *stateReconciler) serve(ps *peerStream) error {
 }
 
 // respond passes a request to the application, and sends the reply or an error response.
-// A node that does not reconcile sends an ack, as older nodes do.
+// A node that does not reconcile sends an ack.
 func (r *stateReconciler) respond(ps *peerStream, request []byte) error {
 	response, err := r.prepareResponse(ps, request)
 	if err == errCannotReconcile {

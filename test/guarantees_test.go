@@ -22,7 +22,7 @@ type typicalTimes struct {
 
 func documentedTimes() []typicalTimes {
 	columns := []typicalTimes{
-		{numNodes: 10, detection: 6 * time.Second, isolation: 5 * time.Second, healing: time.Second},
+		{numNodes: 10, detection: 6 * time.Second, isolation: 5500 * time.Millisecond, healing: time.Second},
 		{numNodes: 50, detection: 9 * time.Second, isolation: 8 * time.Second, healing: time.Second},
 	}
 	return columns[:numRuns(1, 2)]
