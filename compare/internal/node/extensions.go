@@ -40,6 +40,7 @@ type Record struct {
 	Incarnation      uint32
 	IsMember         bool          // the node is alive or suspect
 	SuspectFor       time.Duration // how long the node has been suspect; 0 if it is not
+	RTT              time.Duration // the smoothed round-trip time of probes; 0 if it is unknown
 }
 
 // Handlers are the fields of a Broadcaster.

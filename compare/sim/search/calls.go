@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/node"
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
@@ -47,6 +48,7 @@ type call struct {
 	timeout       time.Duration // the argument of Leave
 	isClose       bool          // Leave is called through Close
 	lastWrites    []*write      // the writes just before Leave
+	records       []node.Record // the caller's member table when it called Leave to stop the cluster
 	numKnown      int           // the number of writes that all peers had when WaitSettled was called
 	lacking       knowledge     // what the caller lacked when WaitSettled returned
 }

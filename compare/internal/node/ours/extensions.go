@@ -55,7 +55,7 @@ func (e extensions) Records() []node.Record {
 	for i, status := range statuses {
 		n := &status.Node
 		records[i] = node.Record{
-			Name: n.Name, Addr: n.Address(), Meta: string(n.Meta), Incarnation: status.Incarnation,
+			Name: n.Name, Addr: n.Address(), Meta: string(n.Meta), Incarnation: status.Incarnation, RTT: status.RTT,
 			IsMember: n.State == memberlist.StateAlive || n.State == memberlist.StateSuspect,
 		}
 		if n.State == memberlist.StateSuspect {
