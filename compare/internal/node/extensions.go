@@ -25,6 +25,7 @@ type ExtendedLibrary interface {
 type Extensions interface {
 	WaitSettled(ctx context.Context, minMembers int) error
 	Close() error
+	HandedOver() bool
 	Forget(ctx context.Context, name string) error
 	// Sync runs a push/pull with the named member.
 	Sync(ctx context.Context, name string) error

@@ -47,6 +47,9 @@ type call struct {
 	followsJoin   bool          // the caller has just joined the receiver of the message
 	timeout       time.Duration // the argument of Leave
 	isClose       bool          // Leave is called through Close
+	isHandedOver  bool          // the result of HandedOver after Leave
+	firstLeave    *call         // the caller's first call to Leave since it was a member; it may be this call
+	keepsRunning  bool          // the caller goes on to join again after Leave
 	lastWrites    []*write      // the writes just before Leave
 	records       []node.Record // the caller's member table when it called Leave to stop the cluster
 	numKnown      int           // the number of writes that all peers had when WaitSettled was called

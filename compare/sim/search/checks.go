@@ -32,6 +32,7 @@ const (
 	checkLeaveBroadcasts Check = "8 Data at Leave: broadcasts"
 	checkLeaveState      Check = "8 Data at Leave: state"
 	checkLeaveFault      Check = "8 Data at Leave: during a fault"
+	checkHandedOver      Check = "8 Data at Leave: HandedOver"
 	checkLeaveTimeout    Check = "9 Duration of Leave: timeout"
 	checkLeaveCalm       Check = "9 Duration of Leave: calm cluster"
 	checkLeaveTogether   Check = "9 Duration of Leave: all nodes"
@@ -73,7 +74,7 @@ var Checks = []Check{
 	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkRestarts, checkNoEarlyDeath,
 	checkDetection, checkSuspicionEnds, checkHealing,
 	checkReliableOnce, checkReliableSucceeds, checkReliableOutage, checkBroadcastSent, checkBroadcastEnds,
-	checkLeaveBroadcasts, checkLeaveState, checkLeaveFault,
+	checkLeaveBroadcasts, checkLeaveState, checkLeaveFault, checkHandedOver,
 	checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
 	checkSettledKnows, checkSettledTime, checkConvergence, checkLimits, checkIdle,
 	checkSlowPeerJoin, checkSlowPeerReliable, checkSlowPeerSpread, checkSlowPeerLeave,

@@ -94,7 +94,9 @@ func (s *simulation) leaveAndJoin(st Step) {
 	}
 	s.writeBurst(st)
 	joinAt := time.Now().Add(st.For)
-	s.leave(p, callLeave, st.Delay)
+	c := s.prepareLeave(p, callLeave, st.Delay)
+	s.locked(func() { c.keepsRunning = true })
+	s.leave(c)
 	time.Sleep(time.Until(joinAt))
 	if p.App.version == Reference || !s.rejoin(p) {
 		s.shutDown(p)
@@ -115,7 +117,7 @@ func (s *simulation) leaveAndClose(st Step) {
 	closeAt := time.Now().Add(st.For)
 	endOutage := s.beginOutage(p.Number)
 	s.importData(st)
-	s.leave(p, callLeave, st.Delay)
+	s.leave(s.prepareLeave(p, callLeave, st.Delay))
 	time.Sleep(time.Until(closeAt))
 	endOutage()
 	s.close(s.recordLeave(p, callLeave, closeTimeout))

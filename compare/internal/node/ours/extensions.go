@@ -43,6 +43,8 @@ func (e extensions) WaitSettled(ctx context.Context, minMembers int) error {
 
 func (e extensions) Close() error { return e.list.Close() }
 
+func (e extensions) HandedOver() bool { return e.list.HandedOver() }
+
 func (e extensions) Forget(ctx context.Context, name string) error { return e.list.Forget(ctx, name) }
 
 func (e extensions) Sync(ctx context.Context, name string) error {
