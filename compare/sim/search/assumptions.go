@@ -187,10 +187,18 @@ const numTransfers = 12
 // broadcastBound returns the time within which a node sends a broadcast that it queues at a time.
 // The caller holds s.mu.
 func (s *simulation) broadcastBound(at time.Duration) time.Duration {
-	const packetSize = 1400
+	const (
+		packetSize    = 1400
+		ckitQueueSize = 1000 // packets, each of which waits for the response to the previous one
+	)
 	_, numWrites := s.dataAt(at)
 	numPackets := numWrites * min(maxBroadcastSize, s.largestWrite()) / packetSize
-	return time.Duration(10+numPackets)*s.setup.config.GossipInterval + numTransfers*s.transferTime(at)
+	transfer := s.transferTime(at)
+	bound := time.Duration(10+numPackets)*s.setup.config.GossipInterval + numTransfers*transfer
+	if s.setup.hasSlowTransport() {
+		bound += ckitQueueSize * transfer
+	}
+	return bound
 }
 
 // largestWrite returns the size of the largest write. The caller holds s.mu.

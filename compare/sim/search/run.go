@@ -26,18 +26,24 @@ func (j Job) Run(log io.Writer) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
+	s.runPhases()
+	s.checkHistory()
+	s.measureHistory()
+	return s.outcome, nil
+}
+
+// runPhases takes the cluster from its first node to its stop.
+func (s *simulation) runPhases() {
 	s.form()
 	s.runWorkload()
 	if s.recover() {
+		s.awaitBroadcasts()
 		s.awaitIdle()
 		s.checkMapsStayEqual()
 		s.replaceNode()
 	}
 	s.stopCluster()
 	s.Close()
-	s.checkHistory()
-	s.measureHistory()
-	return s.outcome, nil
 }
 
 // form starts the nodes, and waits until they know each other.

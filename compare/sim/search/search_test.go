@@ -183,7 +183,7 @@ func TestRunAppliesChecksAndMeasures(t *testing.T) {
 				require.Empty(t, o.Verdicts)
 				return
 			}
-			for _, check := range []Check{checkDetection, checkReliableSucceeds, checkLeaveBroadcasts, checkIdle} {
+			for _, check := range []Check{checkDetection, checkReliableSucceeds, checkLeaveBroadcasts, checkHandedOver, checkIdle} {
 				require.Contains(t, o.Verdicts, check)
 				require.True(t, o.Verdicts[check].CouldFail, check)
 				require.Empty(t, o.Verdicts[check].Violation)
