@@ -42,8 +42,8 @@ var releases = []string{
 }
 
 // TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates, broadcasts,
-// crashes, restarts and leaves, with and without encryption. In each step every version acts once,
-// and all other nodes must observe the result.
+// crashes, restarts and leaves, with and without encryption. In each step every version acts, and
+// all other nodes must observe the result.
 func TestAllVersionsFormOneCluster(t *testing.T) {
 	runLifecycle(t, slices.Concat([]string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0"}, releases, []string{ours}), "plain.go")
 }
@@ -136,13 +136,12 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 
 // cluster holds the running peers and the state that each of them is expected to have.
 type cluster struct {
-	t          *testing.T
-	versions   []string // one node runs each version, and is named after it
-	binaries   map[string]string
-	key        string
-	peers      map[string]*peer  // the running peers, by name
-	members    map[string]string // the metadata of the running nodes, by name
-	broadcasts []string
+	t        *testing.T
+	versions []string // one node runs each version, and is named after it
+	binaries map[string]string
+	key      string
+	peers    map[string]*peer  // the running peers, by name
+	members  map[string]string // the metadata of the running nodes, by name
 }
 
 // start starts a peer on the given port. The port matters because some versions accept a quickly
@@ -150,7 +149,7 @@ type cluster struct {
 func (c *cluster) start(version, port string) *peer {
 	c.t.Helper()
 	process := child.Start(c.t, c.binaries[version], "-name", version, "-key", c.key, "-port", port)
-	p := &peer{Process: process, t: c.t, startedLate: len(c.broadcasts) > 0}
+	p := &peer{Process: process, t: c.t}
 	p.address = p.read("start").Address
 	c.peers[version] = p
 	c.members[version] = "first"
@@ -201,13 +200,50 @@ func (c *cluster) update() {
 	c.awaitConvergence("update")
 }
 
+// broadcast lets each version send several broadcasts, with the usual number of transmissions and
+// without user state that would repair a miss. Gossip then misses about one node in seventy, so the
+// step judges shares, with limits that chance exceeds in fewer than one run in a million. Each
+// broadcast spreads alone, because broadcasts that share packets would be missed together.
 func (c *cluster) broadcast() {
-	for _, version := range c.versions {
-		text := "message of " + version
-		c.peers[version].mustRun("cast " + text)
-		c.broadcasts = append(c.broadcasts, text)
+	const numRounds = 5
+	textOf := func(version string, round int) string { return fmt.Sprint("message ", round, " of ", version) }
+	for round := range numRounds {
+		for _, version := range c.versions {
+			c.peers[version].mustRun("cast " + textOf(version, round))
+			c.awaitGossip(version, textOf(version, round))
+		}
 	}
-	c.awaitConvergence("broadcast")
+	for receiver, p := range c.peers {
+		heard := p.mustRun("view").Heard
+		var missed []string
+		for _, origin := range c.versions {
+			numBefore := len(missed)
+			for round := range numRounds {
+				if text := textOf(origin, round); origin != receiver && !slices.Contains(heard, text) {
+					missed = append(missed, text)
+				}
+			}
+			require.Less(c.t, len(missed)-numBefore, numRounds, "%s misses every broadcast of %s", receiver, origin)
+		}
+		numSent := numRounds * (len(c.versions) - 1)
+		require.LessOrEqual(c.t, len(missed), numSent/5, "%s misses %q", receiver, missed)
+	}
+}
+
+// awaitGossip waits until a broadcast has reached another peer, and all queues are empty.
+func (c *cluster) awaitGossip(origin, text string) {
+	c.t.Helper()
+	require.Eventually(c.t, func() bool {
+		hasArrived := false
+		for name, p := range c.peers {
+			seen := p.mustRun("view")
+			if seen.NumQueued > 0 {
+				return false
+			}
+			hasArrived = hasArrived || (name != origin && slices.Contains(seen.Heard, text))
+		}
+		return hasArrived
+	}, stepTimeout, 50*time.Millisecond, "%q does not reach any peer, or stays queued", text)
 }
 
 // crashAndRestart kills and restarts the peers one at a time. The others must declare each peer
@@ -235,15 +271,14 @@ func (c *cluster) leave() {
 	}
 }
 
-// awaitConvergence waits until every peer has the expected members and broadcasts. Peers that were
-// started after the broadcasts are not expected to have them.
+// awaitConvergence waits until every peer has the expected members.
 func (c *cluster) awaitConvergence(step string) {
 	c.t.Helper()
 	for name, p := range c.peers {
 		var seen response
 		require.Eventually(c.t, func() bool {
 			seen = p.mustRun("view")
-			return fmt.Sprint(seen.Members) == fmt.Sprint(c.members) && p.receivedAll(seen, name, c.broadcasts)
+			return fmt.Sprint(seen.Members) == fmt.Sprint(c.members)
 		}, stepTimeout, 50*time.Millisecond, "%s: %s sees %v, expected %v", step, name, &seen, c.members)
 	}
 }
@@ -251,16 +286,16 @@ func (c *cluster) awaitConvergence(step string) {
 // peer is a running process of the peer command.
 type peer struct {
 	*child.Process
-	t           *testing.T
-	address     string
-	startedLate bool // whether the process was started after the broadcasts
+	t       *testing.T
+	address string
 }
 
 type response struct {
-	Error   string
-	Address string
-	Members map[string]string
-	Heard   []string
+	Error     string
+	Address   string
+	Members   map[string]string
+	Heard     []string
+	NumQueued int
 }
 
 // mustRun sends a command, and fails the test if the command fails.
@@ -275,18 +310,4 @@ func (p *peer) read(command string) (a response) {
 	p.Read(p.t, &a, command)
 	require.Empty(p.t, a.Error, command)
 	return a
-}
-
-// receivedAll reports whether the peer has received every broadcast except its own. It is always
-// true for a process that was started after the broadcasts.
-func (p *peer) receivedAll(seen response, name string, messages []string) bool {
-	if p.startedLate {
-		return true
-	}
-	for _, message := range messages {
-		if message != "message of "+name && !slices.Contains(seen.Heard, message) {
-			return false
-		}
-	}
-	return true
 }
