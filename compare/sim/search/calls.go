@@ -167,8 +167,8 @@ func (s *simulation) startWorkload(until time.Duration) {
 	}
 }
 
-// canCall reports whether the application of a process can make a call now. A simulated stall stops
-// only the traffic of a process, but a real one stops its application too.
+// canCall reports whether the application of a process can make a call now. A simulated stall does not
+// stop the application, but a real one does.
 func (s *simulation) canCall(p *process) bool {
 	now := s.Net.Now()
 	return p.IsRunning() && !s.history.isStalled(p.Number, span{now, now})

@@ -42,11 +42,13 @@
 //
 // # What the search does not reach
 //
-// Only the ordinary tests cover the following:
+// Only other tests cover the following:
 //
 //   - DNS, because all seeds are addresses.
 //   - Config.Changes, because the applications use only the event delegate.
 //   - Wall clocks, because all nodes share one clock that never steps.
+//   - A process that stops completely. A stall holds its traffic, and in some runs delays the
+//     protocol's timers, but the timeouts of calls and streams still expire on time.
 //   - Send errors. A simulated socket accepts every packet, and only a transport that dials for a
 //     packet can fail.
 //

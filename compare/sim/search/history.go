@@ -23,8 +23,8 @@ func (a span) length() time.Duration         { return a.to - a.from }
 type faultClass int
 
 const (
-	pause       faultClass = iota // the node is off the network
-	stall                         // its process does not run
+	outage      faultClass = iota // the node is off the network
+	stall                         // its process neither sends nor receives, and its timers may be late
 	saturation                    // its link has more data than it can pass in time
 	filtering                     // its datagrams are dropped, but its streams pass
 	disturbance                   // any other fault of its network, its application or its name
@@ -72,7 +72,7 @@ func (h *history) beginFault(class faultClass, numbers ...int) (end func()) {
 		defer h.mu.Unlock()
 		for _, f := range h.faults[first : first+len(numbers)] {
 			f.to = h.now()
-			if h.hasLastingConnections && (class == pause || class == disturbance) {
+			if h.hasLastingConnections && (class == outage || class == disturbance) {
 				f.to += f.length()
 			}
 		}

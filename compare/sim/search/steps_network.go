@@ -17,7 +17,7 @@ func (s *simulation) outage(st Step) {
 
 // beginOutage takes some nodes off the network, and returns the function that brings them back.
 func (s *simulation) beginOutage(numbers ...int) (end func()) {
-	ends := []func(){s.history.beginFault(pause, numbers...)}
+	ends := []func(){s.history.beginFault(outage, numbers...)}
 	for _, number := range numbers {
 		ends = append(ends, s.Separate(-1-number, number))
 	}
@@ -40,7 +40,9 @@ func (s *simulation) partition(st Step) {
 	s.Separate(0, numbers...)
 }
 
-// stall stops the processes of the affected nodes, whose hosts keep accepting connections.
+// stall holds the traffic of the affected nodes, whose hosts keep accepting connections. With
+// StallBlocks under a host profile, it also stops the timer goroutine of this library. Otherwise
+// the timers keep running, so the node cannot tell that it has stalled.
 func (s *simulation) stall(st Step) {
 	numbers := s.numbers(st)
 	defer s.history.beginFault(stall, numbers...)()
