@@ -19,8 +19,9 @@ const (
 	logAdvice = "Check the node's log for the reason. " + retryAdvice
 	// stalledStreamAdvice names the faults that stall a connection, but do not affect UDP pings.
 	stalledStreamAdvice = "Check the node's log for a lack of file descriptors, and the path for an MTU black hole, which drops only large packets."
-	// exitedAdvice is for a refused connection.
-	exitedAdvice = "Its host is up, but nothing is listening on that port, so the process has probably exited. Restart it."
+	// exitedAdvice is for a refused connection, which a firewall can cause as well as a closed port.
+	exitedAdvice = "Check whether it is running, because its host refuses connections and the process has probably exited. " +
+		"If it has, restart it. Otherwise a firewall rejects its port."
 	// hungAdvice is for a connection that is accepted, but not served.
 	hungAdvice = "Check whether the process is hung or stopped, because its host still accepts connections."
 	// downAdvice is for a connection that is neither accepted nor refused.

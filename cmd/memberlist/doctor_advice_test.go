@@ -252,7 +252,7 @@ func TestDoctorDoesNotCallMovedMemberDuplicate(t *testing.T) {
 			out, _, status := n.runCLI("doctor", nodes[0].LocalNode().Address(), newAddr)
 			require.Equal(t, exitProblem, status)
 			require.Contains(t, out, "It responds only at "+newAddr)
-			require.NotRegexp(t, "Two nodes are named|Config.Name|Restart|forget|starved", out)
+			require.NotRegexp(t, "Two nodes are named|Config.Name|[Rr]estart it|forget|starved", out)
 		})
 	}
 }

@@ -165,10 +165,11 @@ func TestDoctorAdvisesRestartOnlyForClosedPort(t *testing.T) {
 		f, _ := p.unreachable([]*checkedNode{p})
 		return f.Advice
 	}
-	require.Contains(t, silent(&net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}), "Restart it.")
+	require.Contains(t, silent(&net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}),
+		"If it has, restart it. Otherwise a firewall rejects its port.")
 	advice := silent(os.ErrDeadlineExceeded)
 	require.Contains(t, advice, "add its new address")
-	require.NotContains(t, advice, "Restart it")
+	require.NotRegexp(t, "(?i)restart it", advice)
 }
 
 // listed returns a member list entry for a node at a port of 10.0.0.1.

@@ -84,7 +84,7 @@ $ memberlist why -since 24h 10.0.0.5
 Queried 2 members and 1 dead node at 2026-12-22 13:45:09 UTC.
 
 2026-12-22 13:45:00  c is dead; its host refuses connections, so the process has probably exited. It became suspect at 13:45:00 and was declared dead at 13:45:04. It has not rejoined.
-  → Check the application's log for a crash and the kernel log for an out-of-memory kill. Then restart it.
+  → Check the application's log for a crash and the kernel log for an out-of-memory kill. Then restart it. If it is still running, a firewall rejects its port.
 
 $ memberlist why 10.0.0.5 b
 Queried 2 members and 1 dead node at 2026-12-22 13:45:10 UTC.

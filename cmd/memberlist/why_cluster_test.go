@@ -595,9 +595,7 @@ func TestWhyNamesFirewallThatRejectsRunningMember(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, kindsOf(found), "restarted")
 		for _, i := range found {
-			if i.Kind == "restarted" {
-				require.Contains(t, i.Advice, "a firewall rejects its port")
-			}
+			require.Contains(t, i.Advice, "a firewall rejects its port", i.Text)
 		}
 	})
 }

@@ -26,6 +26,7 @@ type incident struct {
 
 const (
 	crashAdvice   = "Check the application's log for a crash and the kernel log for an out-of-memory kill."
+	endedAdvice   = crashAdvice + " Then restart {it|them}. If {it is|they are} still running, a firewall rejects {its port|their ports}."
 	removedAdvice = "No action is needed, because {it is no longer a member|they are no longer members}."
 )
 
@@ -92,10 +93,10 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 			"an out-of-memory kill. If the old process is still running, it advertises a wrong address."},
 	{kindEnded, variantNone}: {
 		"WHO {is|are} STATE; {its host refuses|their hosts refuse} connections, so the {process has|processes have} probably exited",
-		crashAdvice + " Then restart {it|them}."},
+		endedAdvice},
 	{kindEnded, variantEarlier}: {
 		"WHO {is|are} STATE; {its host|their hosts} refused connections at the time, so the {process|processes} had probably exited",
-		crashAdvice + " Then restart {it|them}."},
+		endedAdvice},
 	{kindFrozen, variantNone}: {
 		"WHO stalled for LASTED: {its process|their processes} did not run",
 		"Check whether the host was suspended, migrated or out of memory or CPU at that time, or whether the process was stopped."},
