@@ -157,16 +157,17 @@ func TestRestartAtNewAddress(t *testing.T) {
 	})
 }
 
-// TestLeaveSoonAfterJoin observes which callback is the last to mention a node that has left.
+// TestLeaveSoonAfterJoin observes the calls as a set, because this library makes them on two
+// goroutines, in either order.
 func TestLeaveSoonAfterJoin(t *testing.T) {
 	compare(t, func(w *world) {
 		a, b := w.pair(withoutPushPull)
 		require.NoError(w.t, b.Leave(timeout))
 		time.Sleep(time.Minute)
-		w.observe("peer's calls", a.take().triggered())
+		w.observe("peer's calls", a.take().triggered().distinct())
 	}, difference{
-		what:  "The leaving node repeats its recent alive message, which the peer then sees after the leave.",
+		what:  "The leaving node repeats its recent alive message, which can reach NotifyAlive after NotifyLeave.",
 		guide: "`NotifyAlive` can follow `NotifyLeave`",
-		shows: []expected{{of: "peer's calls", theirs: "[NotifyLeave(b)]", ours: "[NotifyLeave(b) NotifyAlive(b)]"}},
+		shows: []expected{{of: "peer's calls", theirs: "[NotifyLeave(b)]", ours: "[NotifyAlive(b) NotifyLeave(b)]"}},
 	})
 }
