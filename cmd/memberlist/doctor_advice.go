@@ -63,8 +63,8 @@ func (p *checkedNode) adviceForUnresponsive(nodes []*checkedNode) (advice string
 	case p.isLocal() && slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }):
 		return "Other hosts cannot reach that address. Set Config.AdvertiseAddr on " + p.Name + ".", nil
 	case isRefused(p.err) && p.isAliveToOthers(nodes):
-		return "Check the firewalls on the way to it for a rule that rejects its port, because the members still list it as alive. " +
-			"Otherwise the process has probably exited in the last few seconds.", nil
+		return "Check the firewalls on the way to it for a rule that rejects its port, " +
+			"unless the process has exited in the last few seconds. The members still list it as alive.", nil
 	case isRefused(p.err):
 		return exitedAdvice, p
 	case p.acceptsConnections() && p.pingsUseTCP():
@@ -91,6 +91,8 @@ func (p *checkedNode) adviceForAddress() string {
 		advice = exitedAdvice
 	case isReset(p.err):
 		advice = "Its host accepts connections, but then resets them. " + tunnelHint
+	case p.acceptsConnections() && p.pingsUseTCP():
+		advice = sentences(hungAdvice, stalledStreamAdvice)
 	case p.acceptsConnections():
 		advice = hungAdvice
 	}

@@ -364,6 +364,33 @@ func TestDoctorSuspectsFirewallIfLiveMemberRefusesConnections(t *testing.T) {
 	})
 }
 
+// With long probe intervals, the members still list a process that has just exited as alive.
+func TestDoctorNamesRecentExitInFirstSentence(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "b", "c"}, func(cfg *memberlist.Config) { cfg.ProbeInterval = time.Minute })
+		require.NoError(t, nodes[2].Shutdown())
+		first, _, _ := strings.Cut(n.runDoctor(nodes[0].LocalNode().Address())["silent"].Advice, ". ")
+		require.Contains(t, first, "exited")
+	})
+}
+
+// Without UDP pings, nothing rules out the faults that affect only connections.
+func TestDoctorNamesStalledStreamsIfPingsUseTCP(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		out, _, _ := n.runCLI("doctor", "-transport", "dskit", n.unresponsiveAddr())
+		require.Contains(t, out, stalledStreamAdvice)
+	})
+}
+
+func TestPingDoesNotDoubtHostThatHasAcked(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		addr := n.startNode("a").LocalNode().Address()
+		out, _ := runIn(t, n.withDialError(addr, os.ErrDeadlineExceeded), "ping", "other/"+addr)
+		require.Contains(t, out, blockedPortAdvice("TCP"))
+		require.NotContains(t, out, downAdvice)
+	})
+}
+
 func TestDoctorFindsDuplicateNameWithoutUDP(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 		nodes := n.startCluster([]string{"a", "x"})

@@ -316,3 +316,32 @@ func TestWhyDoesNotBlameSurvivorOfSuccessiveCrashes(t *testing.T) {
 		})
 	}
 }
+
+// The peers' saved journals end with the removal of the isolated member, not with its death.
+func TestWhyFindsIsolationOfForgottenMemberAfterPeersRestart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newSavingCluster(t, 3, 3)
+		end := isolates(c, 1)
+		time.Sleep(time.Minute)
+		require.NoError(t, c.nodes[1].Forget(t.Context(), faultyName(0)))
+		time.Sleep(20 * time.Second)
+		for node := 1; node < 3; node++ {
+			c.closeNode(node)
+			c.create(node, 0)
+			time.Sleep(5 * time.Second)
+		}
+		time.Sleep(20 * time.Second)
+		end()
+		time.Sleep(time.Minute)
+		found, err := c.why(externalHost)
+		require.NoError(t, err)
+		var cutOff []string
+		for _, i := range found {
+			if i.Kind == "cut-off" {
+				cutOff = append(cutOff, i.Nodes...)
+			}
+		}
+		require.Contains(t, cutOff, faultyName(0))
+	})
+}
