@@ -53,6 +53,7 @@ type stateExchange struct {
 	openedAt    time.Time       // when the initiator's dial completed
 	share       *windowShare    // the initiator's part of a join window, or nil
 
+	replacesDelta    bool // see pushPullOptions
 	omitUserState    bool // the messages carry the length of the user state instead (W121)
 	localStateLen    int  // length of the local user state, if it is omitted
 	remoteStateLen   int  // length of the peer's user state, whether or not it is omitted
@@ -76,10 +77,13 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 	defer sm.engine.reportStream(pushPullRoundEnded{})
 	deltaSuffices := first == digestEqual || (first == digestDiffers && supportsMultipleWrites(sm.transport))
 	for i, n := range partners {
-		if i == 0 && deltaSuffices && sm.config.effectiveAlive() == nil {
+		switch {
+		case i > 0 || !deltaSuffices:
+			sm.runPushPull(n, slog.LevelError, pushPullOptions{})
+		case sm.config.effectiveAlive() != nil:
+			sm.runPushPull(n, slog.LevelError, pushPullOptions{replacesDelta: true})
+		default:
 			sm.runDeltaSync(n, deltaSyncOptions{periodic: true})
-		} else {
-			sm.runPushPull(n, slog.LevelError)
 		}
 	}
 }
@@ -549,6 +553,7 @@ func (es *exchangeStream) merge() (eventSeq uint64) {
 	merged := es.manager.initialState.trackMerge(&es.exchange)
 	defer merged()
 	remote := es.receivedState()
+	remote.replacesDelta = es.exchange.replacesDelta
 	switch {
 	case remote.initiator && remote.join:
 		remote.seed = comparableAddr(es.to)

@@ -16,9 +16,11 @@ import (
 )
 
 // runPushPull performs a background push/pull with n, and logs a failure at the given level.
-func (sm *streamManager) runPushPull(n *Node, level slog.Level) {
+func (sm *streamManager) runPushPull(n *Node, level slog.Level, opts pushPullOptions) {
+	opts.background = true
 	err := sm.reconciler.exchangeAndReconcile(sm.lifecycle.ctx, n, func(omitUserState bool) error {
-		_, err := sm.dialPushPull(sm.lifecycle.ctx, n, pushPullOptions{background: true, omitUserState: omitUserState})
+		opts.omitUserState = omitUserState
+		_, err := sm.dialPushPull(sm.lifecycle.ctx, n, opts)
 		return err
 	})
 	sm.reportFailure(level, n, err)
@@ -35,6 +37,10 @@ func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq ui
 type pushPullOptions struct {
 	background    bool // the application is not waiting for the push/pull
 	omitUserState bool
+
+	// replacesDelta is set if a delta sync would have sufficed without the AliveDelegate. The node
+	// then does not adopt tombstones, which may be those of nodes that the delegate has rejected.
+	replacesDelta bool
 }
 
 // dialPushPull is like pushPullWith, but takes options.
@@ -45,6 +51,7 @@ func (sm *streamManager) dialPushPull(ctx context.Context, n *Node, opts pushPul
 	}
 	defer es.close()
 	es.exchange.omitUserState = opts.omitUserState
+	es.exchange.replacesDelta = opts.replacesDelta
 	es.deadline.ignoresProgress = opts.background
 	eventSeq, err = pushPullStream{es}.initiate(false, nil)
 	isTarget := func(s pushNodeState) bool {
@@ -63,7 +70,7 @@ func (sm *streamManager) verifyAndPushPull(n *Node) {
 	sameCluster, err := sm.verifyCluster(sm.lifecycle.ctx, n)
 	switch {
 	case sameCluster:
-		sm.runPushPull(n, slog.LevelDebug)
+		sm.runPushPull(n, slog.LevelDebug, pushPullOptions{})
 	case err == nil:
 		sm.log.write(lostNodeInOtherCluster, n.Name, n.Address())
 	default:

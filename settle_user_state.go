@@ -168,7 +168,7 @@ func (is *initialState) fetch(knownBefore map[string]bool, retry <-chan struct{}
 	is.mu.Unlock()
 	if len(former) <= maxStateSources {
 		for _, n := range former {
-			is.streams.runPushPull(n, slog.LevelDebug)
+			is.streams.runPushPull(n, slog.LevelDebug, pushPullOptions{})
 		}
 	}
 }

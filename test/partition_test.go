@@ -578,3 +578,23 @@ func TestLostOmitsNodeThatAliveDelegateRejects(t *testing.T) {
 		require.Empty(t, m.Lost())
 	})
 }
+
+// A node joins one side of a partition and crashes. The other side learns of it only from the
+// push/pull that heals the partition.
+func TestLostSpreadsWhenPartitionHealsDespiteAliveDelegate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		acceptAll := func(cfg *memberlist.Config) { cfg.Alive = aliveFunc(func(*memberlist.Node) error { return nil }) }
+		nodes := c.grow(4, acceptAll)
+		time.Sleep(30 * time.Second)
+		c.network.Partition([]string{"n1", "n2"})
+		time.Sleep(time.Minute)
+		late := c.addNode("late", acceptAll)
+		joinNode(t, late, nodes[2])
+		time.Sleep(20 * time.Second)
+		require.NoError(t, late.Shutdown())
+		time.Sleep(time.Minute)
+		c.network.Heal()
+		time.Sleep(2 * time.Minute)
+		require.NotZero(t, numReconnecting(nodes[:2], "late"))
+	})
+}
