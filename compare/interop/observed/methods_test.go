@@ -2,6 +2,8 @@ package observed
 
 // This file compares every method of Memberlist in every state.
 
+//lint:file-ignore SA1019 The deprecated methods are compared too.
+
 import (
 	"maps"
 	"reflect"

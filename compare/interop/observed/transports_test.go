@@ -2,6 +2,8 @@ package observed
 
 // This file compares NetTransport and MockTransport, and the addresses that a node advertises.
 
+//lint:file-ignore SA1019 The deprecated interface is compared too.
+
 import (
 	"io"
 	"log"
