@@ -112,3 +112,22 @@ func TestBroadcastMustArriveOverSlowTransport(t *testing.T) {
 		require.True(t, slices.ContainsFunc(s.outcome.findings(parsed), isLost))
 	})
 }
+
+// Under ckit with constant broadcasts, only a report about a vanished address is excused.
+func TestAccuracyExcusesOnlyVanishedAddressUnderCkit(t *testing.T) {
+	const plan = "Nodes=4 Host=ckit App=status; restart For=3s Node=2 Count=2 Exit=vanish Return=together"
+	reportAt := func(pick func(p *process) bool) func(*simulation) {
+		return func(s *simulation) {
+			victim := s.processes[slices.IndexFunc(s.processes, pick)]
+			report := event{kind: "leave", wasMember: true, at: victim.App.startedAt + 200*time.Second}
+			report.member.Name = victim.Name
+			report.member.Addr = victim.Addr.String()
+			s.processes[0].App.events = append(s.processes[0].App.events, report)
+			s.suspicions = append(s.suspicions, sighting{victim.Number, report.at})
+		}
+	}
+	hasVanished := func(p *process) bool { return p.App.exit == exitVanish }
+	isSuccessor := func(p *process) bool { return p.App.life == 2 }
+	require.Nil(t, verdictAfter(t, plan, checkAccuracy, reportAt(hasVanished)).Violation)
+	require.NotNil(t, verdictAfter(t, plan, checkAccuracy, reportAt(isSuccessor)).Violation)
+}
