@@ -354,7 +354,8 @@ func (c *bufferedConn) Close() error {
 		_ = c.Conn.SetWriteDeadline(time.Now().Add(time.Second))
 		close(c.closed)
 	})
-	return c.SetReadDeadline(time.Unix(1, 0))
+	_ = c.SetReadDeadline(time.Unix(1, 0)) // fails if either end has closed the pipe by now
+	return nil
 }
 
 // tlsPacketCollector records the packets that a transport receives until the test ends.
