@@ -23,30 +23,31 @@ import (
 // An existing cluster may use words, a path or the encoded form of a key as its key. All of these
 // keep working, but Create warns about them.
 func TestParseKeyAcceptsWeakKeysWithWarning(t *testing.T) {
-	t.Parallel()
-	const guess, twice = "it is easy to guess", "as if encoded twice"
-	key := bytes.Repeat([]byte{0xfb, 0xff, 0x3e}, 11)
-	encoded := base64.StdEncoding.EncodeToString(key[:16])
-	for text, want := range map[string]string{
-		"passwordpasswordpasswordpassword":                   guess,
-		"correcthorsebatterystapleforever":                   guess,
-		"/etc/gossip/cluster/keys/current":                   guess,
-		"/var/lib/company/service/secrets/gossipkeys":        guess,
-		base64.StdEncoding.EncodeToString([]byte(encoded)):   twice,
-		hex.EncodeToString([]byte(strings.Repeat("0a", 16))): twice,
-		encoded: "",
-	} {
-		key, err := ParseKey(text)
-		require.NoError(t, err, text)
-		var out bytes.Buffer
-		cfg := Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true, ProbeInterval: time.Second}
-		require.NoError(t, cfg.normalize())
-		cfg.warnInsecureSettings(newLogger(&Config{Logger: log.New(&out, "", 0)}))
-		require.Contains(t, out.String(), want, text)
-		require.Equal(t, want != "", out.Len() > 0, out.String())
-	}
-	_, err := ParseKey(base64.StdEncoding.EncodeToString([]byte(base64.StdEncoding.EncodeToString(key[:32]))))
-	require.ErrorContains(t, err, "encoded twice: decode it from base64 once")
+	inBubble(t, func(t *testing.T) { // in real time, a busy process may write the log late
+		const guess, twice = "it is easy to guess", "as if encoded twice"
+		key := bytes.Repeat([]byte{0xfb, 0xff, 0x3e}, 11)
+		encoded := base64.StdEncoding.EncodeToString(key[:16])
+		for text, want := range map[string]string{
+			"passwordpasswordpasswordpassword":                   guess,
+			"correcthorsebatterystapleforever":                   guess,
+			"/etc/gossip/cluster/keys/current":                   guess,
+			"/var/lib/company/service/secrets/gossipkeys":        guess,
+			base64.StdEncoding.EncodeToString([]byte(encoded)):   twice,
+			hex.EncodeToString([]byte(strings.Repeat("0a", 16))): twice,
+			encoded: "",
+		} {
+			key, err := ParseKey(text)
+			require.NoError(t, err, text)
+			var out bytes.Buffer
+			cfg := Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true, ProbeInterval: time.Second}
+			require.NoError(t, cfg.normalize())
+			cfg.warnInsecureSettings(newLogger(&Config{Logger: log.New(&out, "", 0)}))
+			require.Contains(t, out.String(), want, text)
+			require.Equal(t, want != "", out.Len() > 0, out.String())
+		}
+		_, err := ParseKey(base64.StdEncoding.EncodeToString([]byte(base64.StdEncoding.EncodeToString(key[:32]))))
+		require.ErrorContains(t, err, "encoded twice: decode it from base64 once")
+	})
 }
 
 // A path or passphrase that does not have a valid key length is rejected, even if it is valid

@@ -473,15 +473,16 @@ func TestLogLinesAreEscapedAndTruncated(t *testing.T) {
 }
 
 func TestLogTruncatesLongValuesOfAnyType(t *testing.T) {
-	t.Parallel()
-	var classic bytes.Buffer
-	l := newLogger(&Config{Logger: log.New(&classic, "", 0)})
-	long := strings.Repeat("\n", numRuns(16*maxLogLine, 1<<20))
-	values := []any{long, errors.New(long), []byte(long), net.IP(long), textAddress(long)}
-	l.write(newLogEvent(slog.LevelError, "message", "%s|%s|%s|%s|%s", "a", "b", "c", "d", "e"), values...)
-	l.write(newLogEvent(slog.LevelError, "message", "", "a", "b", "c", "d", "e"), values...)
-	require.Less(t, classic.Len(), 2*(maxLogLine+64))
-	require.Equal(t, 2, strings.Count(classic.String(), "\n"))
+	inBubble(t, func(t *testing.T) { // in real time, a busy process may write the log late
+		var classic bytes.Buffer
+		l := newLogger(&Config{Logger: log.New(&classic, "", 0)})
+		long := strings.Repeat("\n", numRuns(16*maxLogLine, 1<<20))
+		values := []any{long, errors.New(long), []byte(long), net.IP(long), textAddress(long)}
+		l.write(newLogEvent(slog.LevelError, "message", "%s|%s|%s|%s|%s", "a", "b", "c", "d", "e"), values...)
+		l.write(newLogEvent(slog.LevelError, "message", "", "a", "b", "c", "d", "e"), values...)
+		require.Less(t, classic.Len(), 2*(maxLogLine+64))
+		require.Equal(t, 2, strings.Count(classic.String(), "\n"))
+	})
 }
 
 // A multiline error is logged on one line, and still matches the errors that it wraps.
