@@ -52,15 +52,8 @@ func TestNetTransportBatchReadDrainsSocket(t *testing.T) {
 func TestNetTransportIdleSocketsHoldNoBuffers(t *testing.T) {
 	const many = 3 * mmsgBatchSize
 	sockets := numRuns(30, 100)
-	heap := func() int {
-		runtime.GC()
-		runtime.GC() // the first collection does not free the contents of pools
-		var stats runtime.MemStats
-		runtime.ReadMemStats(&stats)
-		return int(stats.HeapAlloc)
-	}
 	from := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
-	before := heap()
+	before := heapSize()
 	for range sockets {
 		to := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 		arrived := make(chan bool, many)
@@ -80,7 +73,10 @@ func TestNetTransportIdleSocketsHoldNoBuffers(t *testing.T) {
 			receive(t, arrived)
 		}
 	}
-	require.Less(t, (heap()-before)/sockets, readBufferSize/2)
+	// The last reader may still be handling its batch.
+	waitUntil(t, waitLimit, "the sockets have released their buffers", func() bool {
+		return int(heapSize()-before)/sockets < readBufferSize/2
+	})
 }
 
 // reserveClosedUDPPort returns a loopback address that responds to packets as a closed port does,
