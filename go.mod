@@ -4,13 +4,19 @@ go 1.25.0
 
 require (
 	github.com/armon/go-metrics v0.4.1
-	github.com/hashicorp/go-metrics v0.6.0
-	github.com/hashicorp/go-msgpack/v2 v2.1.5
 	github.com/hashicorp/go-multierror v1.1.1
 	github.com/miekg/dns v1.1.73
 	github.com/sean-/seed v0.0.0-20170313163322-e2103e2c3529
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sys v0.47.0
+)
+
+// Do not raise these two by routine. Their later versions raise an application's gRPC, protobuf,
+// procfs, Thrift or Prometheus client, after which an older application no longer compiles.
+// .ci/drop-in checks that, and .ci/upgrade tests the library with the newest versions.
+require (
+	github.com/hashicorp/go-metrics v0.5.4
+	github.com/hashicorp/go-msgpack/v2 v2.1.2
 )
 
 require (
