@@ -11,7 +11,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "e705e3da4dbb2d6dbd29cd8600a28f5c0589ad39"
+const LatestRelease = "070c3a03c1799cced0d03d51da436de8505dd6a4"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

@@ -38,6 +38,7 @@ var releases = []string{
 	"00e29814ed3d64ffa506eb14a488a97be5e7aecc", // the first one with the handover
 	"c86596fa564ca2aba747612fac488127bf778fd6",
 	"e6e9233970793cb0e7a1c25b28fb720bb536cd74",
+	"e705e3da4dbb2d6dbd29cd8600a28f5c0589ad39",
 	lastRelease,
 }
 
