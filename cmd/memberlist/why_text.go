@@ -406,32 +406,6 @@ func (ev *evidence) dialErrorText(group []*outage) string {
 	return "This command could not connect (" + strings.Join(sortedKeys(texts), "; ") + ")"
 }
 
-// sides returns the two sides of a partition: a member and those that declared it dead are on
-// opposite sides.
-func sides(group []*outage) (one, other []string) {
-	side := map[string]int{group[0].name: 1}
-	for changed := true; changed; {
-		changed = false
-		for _, o := range group {
-			for _, peer := range o.peers {
-				if side[peer] == 0 && side[o.name] != 0 {
-					side[peer], changed = -side[o.name], true
-				} else if side[peer] != 0 && side[o.name] == 0 {
-					side[o.name], changed = -side[peer], true
-				}
-			}
-		}
-	}
-	for _, name := range sortedKeys(side) {
-		if side[name] > 0 {
-			one = append(one, name)
-		} else {
-			other = append(other, name)
-		}
-	}
-	return one, other
-}
-
 // lastedText returns how long the stalls or silences of a group lasted.
 func lastedText(group []*outage) string {
 	least, most := group[0].lasted, group[0].lasted
