@@ -142,7 +142,13 @@ func (q *TransmitLimitedQueue) QueueBroadcast(b Broadcast) {
 // A Delegate that returns these slices themselves, rather than copies, gets gossip bursts (see
 // Config.GossipBurst), so that a backlog is sent up to 16 times faster. The node recognizes the
 // slices by a mark in the first message's spare capacity, which is not sent.
+//
+// A nil queue has nothing to send. A node can begin to gossip while Join still waits for another
+// seed, so a Delegate may be called before the application has created its queue.
 func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
+	if q == nil {
+		return nil
+	}
 	if q.size.Load() == 0 {
 		if space := int64(limit) - int64(overhead); space > q.idleSpace.Load() {
 			q.idleSpace.Store(space)
@@ -174,8 +180,12 @@ func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	return msgs
 }
 
-// NumQueued returns the number of broadcasts in the queue. It never blocks.
+// NumQueued returns the number of broadcasts in the queue, or 0 if the queue is nil. It never
+// blocks.
 func (q *TransmitLimitedQueue) NumQueued() int {
+	if q == nil {
+		return 0
+	}
 	return int(q.size.Load())
 }
 

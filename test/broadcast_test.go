@@ -147,3 +147,31 @@ func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
 		}
 	})
 }
+
+// Many applications create their queue only after Join has returned. The node already gossips with
+// the first seed that responds, while Join still waits for an unresponsive one.
+func TestQueueMayBeCreatedAfterJoin(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var queue atomic.Pointer[memberlist.TransmitLimitedQueue]
+		var numCalls, numPanics atomic.Int32
+		delegate := &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			defer func() {
+				if recover() != nil {
+					numPanics.Add(1)
+				}
+			}()
+			numCalls.Add(1)
+			return queue.Load().GetBroadcasts(overhead, limit)
+		}}
+		unresponsive := c.addNode("unresponsive")
+		seed := c.addNode("seed")
+		joiner := c.addNode("joiner", func(cfg *memberlist.Config) { cfg.Delegate = delegate })
+		c.network.Partition([]string{"unresponsive"})
+
+		numJoined, err := joiner.Join(addresses(unresponsive, seed))
+		require.NoError(t, err)
+		require.Equal(t, 1, numJoined)
+		require.NotZero(t, numCalls.Load())
+		require.Zero(t, numPanics.Load())
+	})
+}
