@@ -186,6 +186,28 @@ func (ps pushPullStream) initiate(join bool, reentry *reentry) (eventSeq uint64,
 	return ps.merge(), nil
 }
 
+// joinResult is the result of a successful push/pull with a seed.
+type joinResult struct {
+	eventSeq uint64 // sequence number of the last event that the exchange caused
+
+	// needsRepeat is set if the seed lists a member for which the local node still has an old
+	// tombstone, as after a long partition. The push/pull has then only made the two sides refute
+	// their deaths. Neither side gossips to the other, so it takes a second push/pull to carry the
+	// refutations across.
+	needsRepeat bool
+}
+
+// join is like initiate for a push/pull with a seed.
+func (ps pushPullStream) join(reentry *reentry) (result joinResult, err error) {
+	result.eventSeq, err = ps.initiate(true, reentry)
+	if err == nil {
+		ps.manager.engine.read(func(q coreQueries, now instant) {
+			result.needsRepeat = q.hasOldTombstoneForAny(now, ps.exchange.remote)
+		})
+	}
+	return result, err
+}
+
 // maxAdmissionWait limits how long a responder delays its state while the delegates decide. The
 // initiator's timeout is unknown, so this is half the TCPTimeout of DefaultLocalConfig.
 const maxAdmissionWait = 500 * time.Millisecond

@@ -309,11 +309,12 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 	if fromPeersFile && !r.verifyPeerCluster(&a) {
 		return nil
 	}
-	return r.window.run(r.lifecycle.ctx, a, func(ps pushPullStream) error {
+	var result joinResult
+	err := r.window.run(r.lifecycle.ctx, a, func(ps pushPullStream) (err error) {
 		if isKnown() {
 			return nil
 		}
-		_, err := ps.initiate(true, nil)
+		result, err = ps.join(nil)
 		if err == nil {
 			r.seedResponded.Store(true)
 		}
@@ -322,6 +323,10 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 		}
 		return err
 	})
+	if result.needsRepeat && !isKnown() {
+		_, err = r.window.joinAgain(r.lifecycle.ctx, a)
+	}
+	return err
 }
 
 // recordResponder records which node responded at address a, which no member advertises.

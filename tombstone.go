@@ -166,6 +166,21 @@ func (set *tombstoneSet) isLost(now instant, ts *tombstone) bool {
 	return ts != nil && ts.state() != StateLeft && set.isReconnectTarget(now, ts)
 }
 
+// hasOldForAny reports whether entries list a node as alive whose tombstone is no longer recent, or
+// will not be after the next reap. The local node does not gossip to such a node.
+func (set *tombstoneSet) hasOldForAny(now instant, entries []pushNodeState) bool {
+	for i := range entries {
+		ts := set.get(entries[i].Name)
+		if ts == nil || entries[i].State != StateAlive {
+			continue
+		}
+		if !ts.recent || now.sub(ts.stateChangedAt) > set.cfg.GossipToTheDeadTime {
+			return true
+		}
+	}
+	return false
+}
+
 // lost returns the tombstones of the nodes that have died and are still reconnect targets.
 func (set *tombstoneSet) lost(now instant) (lost []*tombstone) {
 	for _, ts := range set.order {
