@@ -94,7 +94,7 @@ profile: ## CPU and allocation profiles for BENCH=regexp, in bin/profiles of the
 
 # Real processes
 
-kernel-quick: ## * processes under real faults; takes 10 minutes and needs root
+kernel-quick: ## * processes under real faults; takes 12 minutes and needs root
 	$(GO) run ./kernel/cmd/kernel -quick -seed $(SEED) -out results
 
 kernel: ## * kernel-quick with more faults; takes an hour

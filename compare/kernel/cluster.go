@@ -26,18 +26,27 @@ import (
 type Cluster struct {
 	*network
 	*groundTruth
-	rand    *rand.Rand // seeded so that both libraries get the same faults
-	library string
-	logs    io.Writer
-	ctx     context.Context
+	clusterSpec
+	ctx context.Context
 
 	processes []*process // nil for nodes without a process
 	addresses []string   // the address of every node, running or not
-	numTheirs int        // how many nodes, counted from the last, run hashicorp/memberlist
 	victims   []int      // the nodes that the current fault affects; written with mu held
 
 	mu       sync.Mutex
 	firstErr error // the first error of the test setup or of a process
+}
+
+// clusterSpec configures a cluster.
+type clusterSpec struct {
+	library   string
+	size      int
+	numTheirs int        // how many nodes, counted from the last, run hashicorp/memberlist
+	rand      *rand.Rand // seeded so that all clusters of a schedule get the same faults
+	logs      io.Writer  // may be nil
+
+	// newRejoinLoop returns the rejoin loop of a new process. If it is nil, nodes do not rejoin.
+	newRejoinLoop func() rejoinLoop
 }
 
 // process is the operating system process that runs a node.
@@ -52,27 +61,22 @@ type process struct {
 func nodeName(node int) string { return fmt.Sprintf("n%02d", node) }
 
 // newCluster starts a cluster and waits until it has converged.
-func newCluster(ctx context.Context, library string, size int, random *rand.Rand, logs io.Writer) (*Cluster, error) {
-	return newMixedCluster(ctx, library, size, 0, random, logs)
-}
-
-// newMixedCluster is like newCluster, but the last numTheirs nodes run hashicorp/memberlist.
-func newMixedCluster(ctx context.Context, library string, size, numTheirs int, random *rand.Rand, logs io.Writer) (*Cluster, error) {
-	network, err := newNetwork(size)
+func newCluster(ctx context.Context, spec clusterSpec) (*Cluster, error) {
+	network, err := newNetwork(spec.size)
 	if err != nil {
 		return nil, err
 	}
 	c := &Cluster{
-		network: network, groundTruth: newGroundTruth(size), rand: random,
-		library: library, numTheirs: numTheirs, logs: logs, ctx: ctx, processes: make([]*process, size),
+		network: network, groundTruth: newGroundTruth(spec.size), clusterSpec: spec,
+		ctx: ctx, processes: make([]*process, spec.size),
 	}
-	for node := range size {
+	for node := range spec.size {
 		c.addresses = append(c.addresses, addressOf(node))
 	}
 	c.start(c.all()...)
 	if !c.awaitConvergence(0, time.Minute) {
 		c.close()
-		return nil, fmt.Errorf("%d nodes did not converge within a minute: %w", size, c.err())
+		return nil, fmt.Errorf("%d nodes did not converge within a minute: %w", spec.size, c.err())
 	}
 	return c, nil
 }
@@ -150,17 +154,35 @@ func (c *Cluster) pick(count int) (picked, others []int) {
 	return order[:count], order[count:]
 }
 
-// start starts a process for each of the nodes. The first three nodes of the cluster are the seeds.
+// seedsOf returns the addresses of a node's seeds, which are the first three nodes except itself.
+func (c *Cluster) seedsOf(node int) (addresses []string) {
+	for seed := range min(3, c.size) {
+		if seed != node {
+			addresses = append(addresses, c.addresses[seed])
+		}
+	}
+	return addresses
+}
+
+// announceSeeds gives every rejoin loop the current addresses of its seeds, as if it resolved their
+// names.
+func (c *Cluster) announceSeeds() {
+	for node, p := range c.processes {
+		if p != nil {
+			fmt.Fprintln(p.input, seedsPrefix+strings.Join(c.seedsOf(node), " "))
+		}
+	}
+}
+
+// start starts a process for each of the nodes.
 func (c *Cluster) start(nodes ...int) {
 	for _, node := range nodes {
-		spec := nodeSpec{Library: c.library, Name: nodeName(node), Address: c.addresses[node], Log: c.logs != nil}
+		spec := nodeSpec{Library: c.library, Name: nodeName(node), Address: c.addresses[node], Seeds: c.seedsOf(node), Log: c.logs != nil}
 		if node >= len(c.addresses)-c.numTheirs {
 			spec.Library = theirs.Library{}.Name()
 		}
-		for seed := range min(3, len(c.addresses)) {
-			if seed != node {
-				spec.Seeds = append(spec.Seeds, c.addresses[seed])
-			}
+		if c.newRejoinLoop != nil {
+			spec.Rejoin = c.newRejoinLoop()
 		}
 		p := &process{responses: make(chan message, 1), exitExpected: make(chan struct{}), exited: make(chan struct{})}
 		output, err := c.launch(p, c.namespaces[node], spec)

@@ -65,6 +65,7 @@ func restartAtNewAddress(count int) fault {
 			c.addresses[node] = fmt.Sprintf("10.0.%d.%d", 1+c.rand.IntN(250), node+1)
 			c.failUnsupported(ip(c.namespaces[node], "address delete "+old+"/16 dev eth0", "address add "+c.addresses[node]+"/16 dev eth0"))
 		}
+		c.announceSeeds()
 		c.wait(d)
 		c.start(nodes...)
 	}

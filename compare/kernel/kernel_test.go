@@ -5,7 +5,6 @@ package kernel
 // This file has short tests of the fault injection itself.
 
 import (
-	"math/rand/v2"
 	"os"
 	"testing"
 	"time"
@@ -24,8 +23,9 @@ func TestKilledProcessIsDetected(t *testing.T) {
 		t.Skip(err)
 	}
 	schedule := &Schedule{Name: "one kill", fault: killNodes(1)}
-	result := schedule.Run(t.Context(), Options{Size: 4, Timeout: 30 * time.Second})
-	for _, outcome := range result.outcomes() {
+	results := Run(t.Context(), []*Schedule{schedule}, Options{Size: 4, MaxClusters: 2, Timeout: 30 * time.Second}, func(Result) {})
+	for _, v := range libraryVariants {
+		outcome := results[0].outcomes[v]
 		require.NoError(t, outcome.Err)
 		require.False(t, outcome.TimedOut)
 		require.Zero(t, outcome.FalsePositives)
@@ -39,7 +39,7 @@ func TestTCPResetRuleRefusesConnections(t *testing.T) {
 	if err := CheckRequirements(); err != nil {
 		t.Skip(err)
 	}
-	c, err := newCluster(t.Context(), "", 2, rand.New(rand.NewPCG(1, 2)), nil)
+	c, err := newCluster(t.Context(), clusterSpec{size: 2})
 	require.NoError(t, err)
 	defer c.close()
 	open := func() error {

@@ -14,22 +14,25 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// libraryNames labels the libraries, in the order of [Result.outcomes].
-var libraryNames = [...]string{"v0.7.0", "this library"}
-
-func (r Result) outcomes() [2]Outcome { return [2]Outcome{r.Theirs, r.Ours} }
-
 // String returns a one-line summary of the result.
 func (r Result) String() string {
 	line := fmt.Sprintf("%s, %s:", r.Name, seconds(r.For))
-	for i, o := range r.outcomes() {
-		if o.Err != nil {
-			line += fmt.Sprintf(" %s: %v;", libraryNames[i], o.Err)
+	for _, v := range r.variants() {
+		if o := r.outcomes[v]; o.Err != nil {
+			line += fmt.Sprintf(" %s: %v;", v.title, o.Err)
 		} else {
-			line += fmt.Sprintf(" %s: %d false positives, converged after %s;", libraryNames[i], o.FalsePositives, o.formatConvergence())
+			line += fmt.Sprintf(" %s: %d false positives, converged after %s;", v.title, o.FalsePositives, o.formatConvergence())
 		}
 	}
-	return line + fmt.Sprintf(" timers up to %d ms late", r.MaxTimerDelay.Milliseconds())
+	return line + fmt.Sprintf(" timers up to %d ms late", r.maxTimerDelay().Milliseconds())
+}
+
+// maxTimerDelay returns the longest delay of a timer while any of the schedule's clusters ran.
+func (r Result) maxTimerDelay() (most time.Duration) {
+	for _, o := range r.outcomes {
+		most = max(most, o.MaxTimerDelay)
+	}
+	return most
 }
 
 // The goals that this library must meet.
@@ -43,7 +46,7 @@ const (
 
 // MissedGoals describes the goals that this library missed in the run.
 func (r Result) MissedGoals() []string {
-	o := r.Ours
+	o := r.outcomes[ourVariant]
 	var unavailable UnsupportedError
 	switch {
 	case errors.As(o.Err, &unavailable):
@@ -68,9 +71,13 @@ func (r Result) MissedGoals() []string {
 
 const intro = `
 Each cluster has %d nodes with the LAN preset. Each node is a process in its own network
-namespace, and a bridge connects them. Each fault is injected into a new cluster of each library.
-The two run concurrently on separate networks, and the fault hits the same nodes at the same time.
+namespace, and a bridge connects them. Each fault is injected into a new cluster of each variant,
+and hits the same nodes in each. Up to %d clusters run concurrently, on separate networks. Every
+node joins its seeds, which are the first three nodes, when it starts.
 
+- **v0.7.0 rejoining**: every node also joins the seeds at their current addresses every %.0f seconds,
+  starting at a random offset. Its configuration is the same. Only the faults of the quick run have
+  this variant.
 - **False positives**: how often a node reported the death of a peer that had been running and
   reachable for at least %.0f seconds.
 - **Time to converge**: the time from the end of the last fault until every node lists exactly the
@@ -83,34 +90,43 @@ The two run concurrently on separate networks, and the fault hits the same nodes
 // Page returns the contents of results/kernel.txt without the first line.
 func Page(o Options, results []Result) string {
 	page := &strings.Builder{}
-	fmt.Fprintf(page, intro, o.Size, gracePeriod.Seconds(), o.StableFor.Seconds(), o.Timeout.Seconds())
-	rows := [][]string{{
-		"Fault", "Duration", "False positives, v0.7.0", "False positives, this library",
-		"Time to converge, v0.7.0", "Time to converge, this library", "Timer delay",
-	}}
-	for _, r := range results {
-		rows = append(rows, []string{r.Title, seconds(r.For), r.Theirs.formatFalsePositives(), r.Ours.formatFalsePositives(), r.Theirs.formatConvergence(), r.Ours.formatConvergence(),
-			fmt.Sprintf("%d ms", r.MaxTimerDelay.Milliseconds())})
-	}
-	page.WriteString(report.Table(1, rows...) + detectionIntro + detectionTable(results) + usageIntro + usageTable(results))
+	fmt.Fprintf(page, intro, o.Size, o.MaxClusters, o.RejoinInterval.Seconds(), gracePeriod.Seconds(), o.StableFor.Seconds(), o.Timeout.Seconds())
+	page.WriteString(faultTable(results) + detectionIntro + detectionTable(results) + usageIntro + usageTable(results))
 	writeMissedGoals(page, results)
 	return page.String()
 }
 
-func seconds(d time.Duration) string { return fmt.Sprintf("%.0f s", d.Seconds()) }
-
-func (o Outcome) formatFalsePositives() string {
-	if o.Err != nil {
-		return "–"
+// faultTable returns a table of the false positives and the times to converge.
+func faultTable(results []Result) string {
+	header := []string{"Fault", "Duration"}
+	for _, metric := range []string{"False positives", "Time to converge"} {
+		for _, v := range allVariants {
+			header = append(header, metric+", "+v.title)
+		}
 	}
-	return fmt.Sprint(o.FalsePositives)
+	rows := [][]string{append(header, "Timer delay")}
+	for _, r := range results {
+		row := []string{r.Title, seconds(r.For)}
+		for _, format := range []func(*Outcome) string{(*Outcome).formatFalsePositives, (*Outcome).formatConvergence} {
+			for _, v := range allVariants {
+				if o := r.outcomes[v]; o == nil || o.Err != nil {
+					row = append(row, "–")
+				} else {
+					row = append(row, format(o))
+				}
+			}
+		}
+		rows = append(rows, append(row, fmt.Sprintf("%d ms", r.maxTimerDelay().Milliseconds())))
+	}
+	return report.Table(1, rows...)
 }
 
-func (o Outcome) formatConvergence() string {
-	switch {
-	case o.Err != nil:
-		return "–"
-	case o.TimedOut:
+func seconds(d time.Duration) string { return fmt.Sprintf("%.0f s", d.Seconds()) }
+
+func (o *Outcome) formatFalsePositives() string { return fmt.Sprint(o.FalsePositives) }
+
+func (o *Outcome) formatConvergence() string {
+	if o.TimedOut {
 		return "never"
 	}
 	return fmt.Sprintf("%.1f s", o.ConvergenceTime.Seconds())
@@ -127,15 +143,15 @@ new process started before the report.
 // detectionTable returns a table of the times from a kill to its first report.
 func detectionTable(results []Result) string {
 	rows := [][]string{{"", "Kills", "Median", "Maximum"}}
-	for i, name := range libraryNames {
+	for _, v := range libraryVariants {
 		var after []float64
 		for _, r := range results {
-			for _, d := range r.outcomes()[i].DetectionTimes {
+			for _, d := range r.outcomes[v].DetectionTimes {
 				after = append(after, d.Seconds())
 			}
 		}
 		if len(after) > 0 {
-			rows = append(rows, []string{name, fmt.Sprint(len(after)),
+			rows = append(rows, []string{v.title, fmt.Sprint(len(after)),
 				fmt.Sprintf("%.1f s", report.Quantile(after, 0.5)), fmt.Sprintf("%.1f s", slices.Max(after))})
 		}
 	}
@@ -162,7 +178,8 @@ func usageTable(results []Result) string {
 			func(u Usage) int { return u.Heap >> 10 },
 			func(u Usage) int { return u.Files },
 		} {
-			for _, o := range r.outcomes() {
+			for _, v := range libraryVariants {
+				o := r.outcomes[v]
 				row = append(row, fmt.Sprintf("%d → %d", figure(o.Before), figure(o.After)))
 			}
 		}
@@ -188,9 +205,9 @@ func writeMissedGoals(page *strings.Builder, results []Result) {
 			fmt.Fprintf(page, "- missed: %s, %s: %s\n", r.Title, seconds(r.For), miss)
 			missed = true
 		}
-		for _, outcome := range r.outcomes() {
-			if outcome.Err != nil {
-				fmt.Fprintf(page, "- no results: %s, %s: %v\n", r.Title, seconds(r.For), outcome.Err)
+		for _, v := range r.variants() {
+			if err := r.outcomes[v].Err; err != nil {
+				fmt.Fprintf(page, "- no results: %s, %s, %s: %v\n", r.Title, seconds(r.For), v.title, err)
 			}
 		}
 	}

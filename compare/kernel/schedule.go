@@ -2,20 +2,9 @@
 
 package kernel
 
-// This file lists the fault schedules and runs a schedule against both libraries.
+// This file lists the fault schedules.
 
-import (
-	"context"
-	"io"
-	"os"
-	"path/filepath"
-	"sync"
-	"time"
-
-	"github.com/memberlist/memberlist/compare/internal/node/ours"
-	"github.com/memberlist/memberlist/compare/internal/node/theirs"
-	"github.com/memberlist/memberlist/compare/internal/simnet"
-)
+import "time"
 
 // A Schedule injects a fault into an idle cluster for a given duration.
 type Schedule struct {
@@ -77,88 +66,3 @@ func Schedules() []*Schedule {
 }
 
 const maxPacketDelay = 100 * time.Millisecond
-
-// Options configure how schedules are run.
-type Options struct {
-	Size      int           // number of nodes in each cluster
-	Seed      uint64        // seed for choosing the affected nodes
-	Warmup    time.Duration // time from the last join to the first fault
-	StableFor time.Duration // how long all views must stay correct at the end
-	Timeout   time.Duration // how long to wait for convergence
-	Logs      string        // directory for the nodes' logs; empty disables logging
-}
-
-// Outcome is the result of a schedule for one library.
-type Outcome struct {
-	Err error // an [UnsupportedError] means that the fault was skipped
-
-	FalsePositives  int
-	DetectionTimes  []time.Duration // time from each kill to the first report of the death
-	ConvergenceTime time.Duration   // time from the last fault until all views stayed correct
-	TimedOut        bool            // whether convergence took longer than Options.Timeout
-
-	Before, After Usage // the highest usage of any node, before and after the fault
-}
-
-// Result is a schedule together with the outcome for each library.
-type Result struct {
-	*Schedule
-	Theirs, Ours Outcome
-	// MaxTimerDelay is the longest delay of a timer in this process. Nodes wait 500 ms for an ack,
-	// so a value close to that means the machine is too busy to tell the libraries' failures from
-	// its own.
-	MaxTimerDelay time.Duration
-}
-
-// Run runs the schedule concurrently on one cluster of each library.
-func (s *Schedule) Run(ctx context.Context, o Options) Result {
-	result := Result{Schedule: s}
-	done, cancel := context.WithCancel(ctx)
-	var timer, both sync.WaitGroup
-	timer.Go(func() { result.MaxTimerDelay = measureTimerDelay(done) })
-	both.Go(func() { result.Theirs = s.runOn(ctx, theirs.Library{}.Name(), o) })
-	both.Go(func() { result.Ours = s.runOn(ctx, ours.Library{}.Name(), o) })
-	both.Wait()
-	cancel()
-	timer.Wait()
-	return result
-}
-
-// measureTimerDelay returns the longest delay of a timer that it observes until ctx is done.
-func measureTimerDelay(ctx context.Context) (most time.Duration) {
-	const period = 10 * time.Millisecond
-	for ctx.Err() == nil {
-		start := time.Now()
-		time.Sleep(period)
-		most = max(most, time.Since(start)-period)
-	}
-	return most
-}
-
-// runOn runs the schedule on a new cluster of the named library.
-func (s *Schedule) runOn(ctx context.Context, library string, o Options) (outcome Outcome) {
-	var logs io.Writer
-	if o.Logs != "" {
-		file, err := os.Create(filepath.Join(o.Logs, s.Name+", "+s.For.String()+", "+library+".log"))
-		if err != nil {
-			return Outcome{Err: err}
-		}
-		defer file.Close()
-		logs = file
-	}
-	c, err := newCluster(ctx, library, o.Size, simnet.Random(o.Seed, s.Name, s.For), logs)
-	if err != nil {
-		return Outcome{Err: err}
-	}
-	defer c.close()
-	c.wait(o.Warmup)
-	outcome.Before = c.maxUsage()
-	s.fault(c, s.For)
-	end := time.Now()
-	outcome.TimedOut = !c.awaitConvergence(o.StableFor, o.Timeout)
-	outcome.ConvergenceTime = max(0, c.convergedSince().Sub(end))
-	outcome.After = c.maxUsage()
-	outcome.FalsePositives, outcome.DetectionTimes = c.detectionStats()
-	outcome.Err = c.err()
-	return outcome
-}

@@ -156,7 +156,7 @@ func TestWhyExplainsEveryDeath(t *testing.T) {
 	}
 	t.Logf("to repeat this run: -chance %d", seed)
 	tool := buildTool(t)
-	c, err := newCluster(t.Context(), "ours", 24, rand.New(rand.NewPCG(seed, 0)), nil)
+	c, err := newCluster(t.Context(), clusterSpec{library: "ours", size: 24, rand: rand.New(rand.NewPCG(seed, 0))})
 	require.NoError(t, err)
 	defer c.close()
 	right, deaths, falseClaims, calls := 0, 0, 0, 0
@@ -223,7 +223,7 @@ func TestWhyDistinguishesConcurrentFailures(t *testing.T) {
 		t.Skip(err)
 	}
 	tool := buildTool(t)
-	c, err := newMixedCluster(t.Context(), "ours", 9, 1, rand.New(rand.NewPCG(1, 2)), nil)
+	c, err := newCluster(t.Context(), clusterSpec{library: "ours", size: 9, numTheirs: 1, rand: rand.New(rand.NewPCG(1, 2))})
 	require.NoError(t, err)
 	defer c.close()
 	c.wait(5 * time.Second)

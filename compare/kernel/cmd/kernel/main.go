@@ -2,7 +2,7 @@
 
 // Command kernel runs the fault schedules of package kernel and writes a report.
 //
-//	go run ./kernel/cmd/kernel -quick -out results      quick run, ten minutes; writes kernel.txt
+//	go run ./kernel/cmd/kernel -quick -out results      quick run, 12 minutes; writes kernel.txt
 //	go run ./kernel/cmd/kernel -out results             all schedules, one hour
 //	go run ./kernel/cmd/kernel -run stopped -logs /tmp  schedules whose name matches
 //
@@ -21,7 +21,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -33,7 +32,6 @@ type options struct {
 	kernel.Options
 	schedules []*kernel.Schedule
 	quick     bool
-	parallel  int
 	out       string
 }
 
@@ -41,14 +39,18 @@ func main() {
 	kernel.RunChild()
 	log.SetFlags(0)
 	log.SetPrefix("kernel: ")
-	o := options{Options: kernel.Options{Size: 24, Warmup: 10 * time.Second, StableFor: 30 * time.Second, Timeout: time.Minute}}
+	o := options{Options: kernel.Options{
+		Size: 24, Warmup: 10 * time.Second, StableFor: 30 * time.Second, Timeout: time.Minute,
+		RejoinInterval: 30 * time.Second,
+	}}
 	pattern := flag.String("run", "", "run only schedules whose name matches this `regexp`")
 	flag.BoolVar(&o.quick, "quick", false, "run only the quick schedules")
-	flag.IntVar(&o.parallel, "parallel", 4, "`number` of schedules to run concurrently")
+	parallel := flag.Int("parallel", 4, "`number` of pairs of clusters to run concurrently")
 	flag.Uint64Var(&o.Seed, "seed", 1, "`seed` for choosing the affected nodes")
 	report.OutVar(&o.out, "`directory` for kernel.txt")
 	flag.StringVar(&o.Logs, "logs", "", "`directory` for the logs of all nodes")
 	flag.Parse()
+	o.MaxClusters = 2 * *parallel
 	var err error
 	if o.schedules, err = selectSchedules(*pattern, o.quick); err != nil {
 		log.Fatal(err)
@@ -100,7 +102,11 @@ func measure(ctx context.Context, o options) error {
 		command += "-quick"
 	}
 	provenance := report.Provenance(fmt.Sprintf("%s SEED=%d", command, o.Seed))
-	results := runAll(ctx, o)
+	results := kernel.Run(ctx, o.schedules, o.Options, func(r kernel.Result) {
+		if ctx.Err() == nil {
+			log.Print(r)
+		}
+	})
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -115,27 +121,4 @@ func measure(ctx context.Context, o options) error {
 		return fmt.Errorf("%d goals were missed", missed)
 	}
 	return nil
-}
-
-// runAll runs the selected schedules, o.parallel at a time, and returns the results in schedule
-// order.
-func runAll(ctx context.Context, o options) []kernel.Result {
-	var results []kernel.Result
-	for _, s := range o.schedules {
-		results = append(results, kernel.Result{Schedule: s})
-	}
-	var running sync.WaitGroup
-	slots := make(chan struct{}, o.parallel)
-	for i := range results {
-		slots <- struct{}{}
-		running.Go(func() {
-			defer func() { <-slots }()
-			if ctx.Err() == nil {
-				results[i] = results[i].Run(ctx, o.Options)
-				log.Print(results[i])
-			}
-		})
-	}
-	running.Wait()
-	return results
 }
