@@ -19,6 +19,10 @@ type tableSpec struct {
 	failures    []string // columns in which anything but 0 or an empty cell is a failure
 	context     []string // columns that are not compared: parameters, alternatives, derived values
 
+	// secondReferences maps the column of a reference to the column of another one. A result is
+	// worse if it is worse than either. A recording may lack them, which counts as "no result".
+	secondReferences map[string]string
+
 	// hasRowPerLibrary is set if a row of this library is compared with the row that has the same
 	// label for v0.7.0. alternatives names the other implementations, which are not compared.
 	hasRowPerLibrary bool
@@ -84,6 +88,10 @@ var fileSpecs = []fileSpec{
 		comparisons: []comparison{
 			cost("false positives", "False positives, v0.7.0", "False positives, this library"),
 			cost("time to converge", "Time to converge, v0.7.0", "Time to converge, this library"),
+		},
+		secondReferences: map[string]string{
+			"False positives, v0.7.0":  "False positives, v0.7.0 rejoining",
+			"Time to converge, v0.7.0": "Time to converge, v0.7.0 rejoining",
 		},
 		context: []string{"Timer delay"},
 	}, {

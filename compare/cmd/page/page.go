@@ -25,6 +25,9 @@ type section struct {
 	columns []column
 	rows    []rowSelector // if empty, the section shows all rows with their own labels
 
+	// summarize returns a paragraph about all rows of the results table. It may be nil.
+	summarize func(table) (string, error)
+
 	// worseText is set if the file's worse results get a table in this section, instead of rows in
 	// the page's last table. It is the paragraph above that table.
 	worseText string
@@ -119,7 +122,7 @@ func (p provenance) describe(shared provenance) string {
 	return text + ". " + p.remarks
 }
 
-// render returns the section's table.
+// render returns the section's table, and its summary.
 func (s section) render(t table) (string, error) {
 	header := []string{""}
 	for _, c := range s.columns {
@@ -148,7 +151,12 @@ func (s section) render(t table) (string, error) {
 		}
 		add(selector.label, source)
 	}
-	return report.Table(1, rows...), nil
+	text := report.Table(1, rows...)
+	if s.summarize == nil {
+		return text, nil
+	}
+	summary, err := s.summarize(t)
+	return fmt.Sprintf("%s\n%s\n", text, wrap(summary)), err
 }
 
 // renderWorse returns the table of the worse results of some files. If there are several files, its

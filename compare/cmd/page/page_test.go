@@ -70,6 +70,14 @@ const (
 		"Heap in KiB, this library | Open files, v0.7.0 | Open files, this library |\n|---|\n"
 )
 
+// kernelWithRejoining returns a kernel.txt whose first table has the rejoining v0.7.0 and some rows.
+func kernelWithRejoining(rows string) string {
+	_, otherTables, _ := strings.Cut(kernelHeaders, "\n\n")
+	return "| Fault | Duration | False positives, v0.7.0 | False positives, v0.7.0 rejoining | False positives, this library | " +
+		"Time to converge, v0.7.0 | Time to converge, v0.7.0 rejoining | Time to converge, this library | Timer delay |\n|---|" +
+		rows + "\n" + otherTables
+}
+
 func TestPageListsExactlyTheWorseResults(t *testing.T) {
 	for _, c := range []struct {
 		file, text string
@@ -172,6 +180,17 @@ A run failed: kill, here, seed 3: panic
 `, []string{
 			"Stall, 5 s: heap before → after, KiB | 300 → 300 | 300 → 400",
 			"missed: Stall, 5 s: 1 false positives |  | failed",
+		}},
+		{"kernel.txt", kernelWithRejoining(`
+| Neither | 1 s | 9 | 1 | 1 | never | 1.0 s | 1.0 s |  |
+| Rejoining | 1 s | 9 | 0 | 1 | never | 1.0 s | 2.0 s |  |
+| Plain | 1 s | 0 | 0 | 0 | 1.0 s | 3.0 s | 2.0 s |  |
+| Not run | 1 s | 0 | – | 0 | 1.0 s | – | 2.0 s |  |
+`), []string{
+			"Rejoining, 1 s: false positives | 9 / 0 | 1",
+			"Rejoining, 1 s: time to converge | never / 1.0 s | 2.0 s",
+			"Plain, 1 s: time to converge | 1.0 s / 3.0 s | 2.0 s",
+			"Not run, 1 s: time to converge | 1.0 s | 2.0 s",
 		}},
 	} {
 		t.Run(c.file, func(t *testing.T) {

@@ -5,6 +5,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -12,8 +13,8 @@ import (
 // readmeHeading begins the section of the README whose tables repeat rows of the page.
 const readmeHeading = "\n## Compared with hashicorp/memberlist\n"
 
-// updateReadme replaces the figures in every table of the README's comparison with the figures of
-// the page. It returns an error if the page does not have one of them.
+// updateReadme replaces the figures in every table of the README's comparison, and its tally of
+// wins and losses, with those of the page. It returns an error if the page lacks one of them.
 func updateReadme(readme, page string) (string, error) {
 	before, rest, found := strings.Cut(readme, readmeHeading)
 	if !found {
@@ -39,7 +40,26 @@ func updateReadme(readme, page string) (string, error) {
 		}
 		b.WriteString(line)
 	}
-	return before + readmeHeading + b.String() + rest[len(comparison):], nil
+	updated, err := updateTally(b.String(), page)
+	return before + readmeHeading + updated + rest[len(comparison):], err
+}
+
+var digits = regexp.MustCompile(`\d+`)
+
+// updateTally replaces the numbers of the tally in text with those of the page. It keeps the line
+// breaks of text.
+func updateTally(text, page string) (string, error) {
+	tally := tallyPhrase.FindString(text)
+	counts := digits.FindAllString(tallyPhrase.FindString(page), -1)
+	if (tally == "") != (len(counts) == 0) {
+		return "", fmt.Errorf("README.md and the page must both have a tally that matches %q", tallyPhrase)
+	}
+	updated := digits.ReplaceAllStringFunc(tally, func(string) string {
+		count := counts[0]
+		counts = counts[1:]
+		return count
+	})
+	return strings.Replace(text, tally, updated, 1), nil
 }
 
 // findFigures returns some cells of the row with the given label. It is an error unless exactly one

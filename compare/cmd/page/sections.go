@@ -29,27 +29,33 @@ const (
 	worseText  = "Every recorded row in which this library's median or worst run is more than 10% worse " +
 		"than the reference, however small the absolute difference, and every failed check. " +
 		"[Hostile input](#hostile-input) has its own table. The reference is v0.7.0, or " +
-		"Grafana's fork for real dskit. Mixed clusters and the tuned v0.7.0 are not compared. " +
+		"Grafana's fork for real dskit. The false positives and convergence of real faults are " +
+		"compared with the rejoining v0.7.0 too, whose figure follows a slash. Mixed clusters and " +
+		"the tuned v0.7.0 are not compared. " +
 		"[Costs](costs.md) lists what matters to users."
 )
 
-var libraryColumns = []column{{"hashicorp v0.7.0", "v0.7.0"}, {"This library", "This library"}}
+var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This library"}}
 
 // sections lists the tables in page order. README.md repeats some rows of the first two.
 var sections = []section{
 	{
 		title: "Real faults",
-		text: "Each library has one run with 24 processes, each in its own network namespace, and " +
-			"both get the same faults at the same time. False positives count once the member has " +
-			"been running and reachable for 2 s. The time to converge runs from the end of the " +
-			"fault, and its limit is 45 s.",
+		text: "Each figure is one run with 24 processes, each in its own network namespace. The faults " +
+			"hit the same nodes in all clusters. *Rejoining* is an untuned v0.7.0 that joins three seeds " +
+			"every 30 s, at random offsets; the others join only at startup. False positives count " +
+			"once the member has been running and reachable for 2 s. The time to converge runs from " +
+			"the end of the fault, and its limit is 45 s.",
 		file: "kernel.txt",
 		columns: []column{
 			{"False positives, v0.7.0", "False positives, v0.7.0"},
+			{"False positives, rejoining", "False positives, v0.7.0 rejoining"},
 			{"False positives, this library", "False positives, this library"},
 			{"Time to converge, v0.7.0", "Time to converge, v0.7.0"},
+			{"Time to converge, rejoining", "Time to converge, v0.7.0 rejoining"},
 			{"Time to converge, this library", "Time to converge, this library"},
 		},
+		summarize: describeTally,
 		rows: []rowSelector{
 			{"Random faults, one after another, for 2 min", `^Random faults \| 120 s`},
 			{"The cluster is split in half for 90 s", `^Cluster split in half \| 90 s`},
@@ -58,7 +64,6 @@ var sections = []section{
 			{"4 processes are killed, and restart at new addresses", `^4 nodes restarted`},
 			{"16 processes are stopped (SIGSTOP) for 40 s", `^16 nodes stalled \| 40 s`},
 			{"4 nodes lose their network interface for 30 s", `^4 network interfaces`},
-			{"25% packet loss for 30 s", `^25% packet loss`},
 		},
 	},
 	{
@@ -66,11 +71,10 @@ var sections = []section{
 		text: "Simulated. *Tuned*: every node rejoins three seeds every 30 s, with " +
 			"`DeadNodeReclaimTime` 1 s and `SuspicionMult` 10. *Mixed*: every second node runs " +
 			"v0.7.0. A sole survivor is a case of its own, because no peer can confirm its " +
-			"suspicions. The saving in stream traffic is lost with an `AliveDelegate`, because the " +
-			"periodic exchange is then a full push/pull.",
+			"suspicions. The saving in stream traffic has [an exception](costs.md).",
 		file: "detector.txt",
 		columns: []column{
-			{"hashicorp v0.7.0", "v0.7.0"},
+			{"v0.7.0", "v0.7.0"},
 			{"This library", "This library"},
 			{"v0.7.0, tuned", "v0.7.0, tuned"},
 			{"Mixed", "Mixed"},
@@ -79,7 +83,7 @@ var sections = []section{
 			{"128 nodes: time to first detection, median of 125 single crashes", `^One node crashes, .*first detection, median`},
 			{"The same, 99th percentile", `^One node crashes, .*first detection, 99th`},
 			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
-			{"1 of 128 nodes is isolated for 20 s, 5 times: false positives, including its own", `^One node is isolated .* 5 times.*\| false positives`},
+			{"1 of 128 nodes is isolated for 20 s, 5 times: false positives", `^One node is isolated .* 5 times.*\| false positives`},
 			{"A firewall isolates a random one of 5 nodes for 5 to 60 s, 20 times: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
 			{"The same: wrong member list entries at the end", `^A firewall .*, N=5 \| wrong`},
 			{"64 nodes split in half for 2 min: time to converge once the network heals", `^The cluster is split in half for 120 s`},
@@ -188,8 +192,6 @@ var sections = []section{
 			{"Duration, this library, s", "Duration, this library, s"},
 			{"Time to converge, reference, s", "Time to converge afterward, reference, s"},
 			{"Time to converge, this library, s", "Time to converge afterward, this library, s"},
-			{"False positives, reference", "False positives, reference"},
-			{"False positives, this library", "False positives, this library"},
 		},
 		rows: []rowSelector{
 			{"ckit", `^ckit`},
@@ -228,7 +230,6 @@ var sections = []section{
 		columns: libraryColumns,
 		rows: []rowSelector{
 			{"256 nodes join through one seed simultaneously: time to converge", `^All nodes join .*, N=256 \| time to converge`},
-			{"1,024 CPU-limited nodes join simultaneously: time to converge", `^Two CPUs .*, N=1024 \| time to converge`},
 			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time from the release until traffic is idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
 			{"10 of 256 nodes crash, with half the CPU that they need: time until traffic is back to idle", `^Two CPUs at half .*\| time until traffic`},
 			{"1 of 1,250 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=1250 .*after the crash`},
@@ -258,7 +259,6 @@ var sections = []section{
 		columns: []column{
 			{"Without `Reconcile`", "Without Reconcile"},
 			{"With `Reconcile`", "With Reconcile"},
-			{"Worst run", "Worst run"},
 			{"Runs", "Runs"},
 		},
 	},
@@ -268,15 +268,13 @@ var sections = []section{
 			"measured for the whole process.",
 		file: "performance.txt",
 		columns: []column{
-			{"hashicorp v0.7.0", "v0.7.0"},
-			{"Grafana's fork", "Grafana's fork"},
+			{"v0.7.0", "v0.7.0"},
 			{"This library", "This library"},
 			{"Allocations, v0.7.0 → this library", "Allocations"},
 		},
 		rows: []rowSelector{
 			{"Receive uncompressed gossip, per new update", `^Receive gossip with new updates, per update: plain`},
 			{"Receive a ping and send the ack", `^Receive a ping and send the ack: default`},
-			{"The same without compression", `^Receive a ping and send the ack: plain`},
 			{"Decrypt and deliver a user message of 1.4 KB", `^Decrypt .* deliver its user message: one key`},
 			{"Serve an uncompressed push/pull of 10,000 known members", `^Receive a push/pull of 10,000 members: plain`},
 			{"Join a cluster of 10,000 members", `^Join a cluster`},
@@ -293,27 +291,24 @@ var sections = []section{
 	},
 	{
 		title: "Idle clusters",
-		text: "Means for 64 idle nodes on loopback sockets, each in its own process except in the " +
-			"last two rows. The nodes start over about a second. Starting them together in one " +
-			"process would favor v0.7.0, whose nodes then share their wake-ups. *Bare sockets* is a " +
-			"Go program that only exchanges one ping and one ack per node per second. A `Delegate` " +
-			"is polled for broadcasts five times per second. A `Broadcaster`, which v0.7.0 lacks, " +
-			"is not polled. The last column is this library's CPU time divided by the row's, with " +
-			"the range over the rounds in parentheses. System calls are counted by strace, and are " +
-			"an upper bound.",
+		text: "Means per node and second for 64 idle nodes on loopback sockets, each in its own " +
+			"process except in the last two rows. The nodes start over about a second. Starting " +
+			"them together in one process would favor v0.7.0, whose nodes then share their " +
+			"wake-ups. *Bare sockets* is a Go program that only exchanges one ping and one ack per " +
+			"node per second. A `Delegate` is polled for broadcasts five times per second. A " +
+			"`Broadcaster`, which v0.7.0 lacks, is not polled. System calls are counted by strace, " +
+			"and are an upper bound.",
 		file: "idle.txt",
 		columns: []column{
-			{"CPU time per node per second", "CPU time"},
-			{"Wake-ups per node per second", "Wake-ups"},
-			{"System calls per node per second", "System calls"},
-			{"Relative CPU time of this library", "Relative CPU time of this library"},
+			{"CPU time", "CPU time"},
+			{"Wake-ups", "Wake-ups"},
+			{"System calls", "System calls"},
 		},
 		rows: []rowSelector{
 			{"Bare sockets", `^a process per node \| bare`},
 			{"v0.7.0", `^a process per node \| v0.7.0`},
 			{"This library", `^a process per node \| this library`},
 			{"With a `Delegate`: v0.7.0", `^a process per node, with a Delegate \| v0.7.0`},
-			{"With a `Delegate`: Grafana's fork", `^a process per node, with a Delegate \| Grafana`},
 			{"With a `Delegate`: this library", `^a process per node, with a Delegate \| this library`},
 			{"With a `Broadcaster`: this library", `^a process per node, with a Broadcaster \| this library`},
 			{"One process, with a `Delegate`: v0.7.0", `^one process, with a Delegate \| v0.7.0`},
@@ -328,7 +323,7 @@ var sections = []section{
 		file: "hostile.txt",
 		columns: []column{
 			{"Input size", "Input size"},
-			{"hashicorp v0.7.0", "v0.7.0"},
+			{"v0.7.0", "v0.7.0"},
 			{"This library", "This library"},
 		},
 		rows: []rowSelector{

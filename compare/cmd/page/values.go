@@ -36,8 +36,11 @@ var (
 	shareNote   = regexp.MustCompile(`^([0-9]+) of ([0-9]+)(?: arrived)?$`)
 )
 
+// noResult is the cell of an experiment that failed or did not run.
+const noResult = "–"
+
 // isMissing reports whether a cell says that there is no result.
-func isMissing(cell string) bool { return cell == "" || cell == "–" || cell == "left out" }
+func isMissing(cell string) bool { return cell == "" || cell == noResult || cell == "left out" }
 
 // parseCell returns the numbers in a cell: the median and the worst run of each amount, and the cost
 // that its note expresses. The cells of one column therefore yield the same number of values.

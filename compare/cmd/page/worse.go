@@ -91,6 +91,15 @@ func (t table) worseResults(row []string) ([]worseResult, error) {
 		if err != nil {
 			return nil, err
 		}
+		if column, ok := t.spec.secondReferences[c.reference]; ok && !isMissing(t.cell(row, column)) {
+			second := t.cell(row, column)
+			isWorseThanSecond, err := c.direction.isWorse(metric, second, ours)
+			if err != nil {
+				return nil, err
+			}
+			isWorse = isWorse || isWorseThanSecond
+			reference += " / " + second
+		}
 		if isWorse {
 			found = append(found, worseResult{strings.TrimSuffix(t.label(row)+": "+metric, ": "), reference, ours})
 		}

@@ -1,0 +1,72 @@
+package main
+
+// This file counts the real faults in which this library beats the rejoining v0.7.0, or loses.
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+)
+
+// tallyMargin is the difference, in false positives or in seconds, up to which two results tie.
+// Each result is a single run, so a smaller difference may be chance. The last digit keeps a
+// difference of exactly 1 from counting because of rounding.
+const tallyMargin = 1.000000001
+
+// tallyCriterion explains the tally on the page.
+const tallyCriterion = "A tie is within 1 s and one false positive, and a mixed result is a loss."
+
+// tallyPhrase matches the tally, on the page and in the README, even if a line break divides it.
+var tallyPhrase = regexp.MustCompile(`wins\s+\d+,\s+ties\s+\d+\s+and\s+loses\s+\d+`)
+
+// describeTally returns the sentences that count the rows of the table of real faults, compared
+// with the second references. A row in which a reference has no result is not counted.
+func describeTally(t table) (string, error) {
+	var wins, ties, losses int
+	for _, row := range t.rows {
+		excesses, err := t.excessesOverSecondReferences(row)
+		switch {
+		case err != nil:
+			return "", fmt.Errorf("row %q: %w", t.label(row), err)
+		case len(excesses) == 0:
+		case slices.Max(excesses) > tallyMargin:
+			losses++
+		case slices.Min(excesses) < -tallyMargin:
+			wins++
+		default:
+			ties++
+		}
+	}
+	return fmt.Sprintf("Over all recorded faults, this library wins %d, ties %d and loses %d against the "+
+		"rejoining v0.7.0. %s", wins, ties, losses, tallyCriterion), nil
+}
+
+// excessesOverSecondReferences returns by how much each of a row's costs exceeds its second
+// reference. A missing result of this library counts as "never".
+func (t table) excessesOverSecondReferences(row []string) ([]float64, error) {
+	var excesses []float64
+	for _, c := range t.spec.comparisons {
+		referenceCell := t.cell(row, t.spec.secondReferences[c.reference])
+		if isMissing(referenceCell) {
+			return nil, nil
+		}
+		reference, _, err := parseAmount(referenceCell)
+		if err != nil {
+			return nil, err
+		}
+		ourCell := t.cell(row, c.ours)
+		if isMissing(ourCell) {
+			ourCell = "never"
+		}
+		ours, _, err := parseAmount(ourCell)
+		if err != nil {
+			return nil, err
+		}
+		if ours == reference {
+			excesses = append(excesses, 0) // subtracting "never" from "never" would give NaN
+		} else {
+			excesses = append(excesses, ours-reference)
+		}
+	}
+	return excesses, nil
+}

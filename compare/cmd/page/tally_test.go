@@ -1,0 +1,40 @@
+package main
+
+// This file tests the count of wins, ties and losses against the rejoining v0.7.0.
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestTallyComparesWithTheRejoiningReference(t *testing.T) {
+	const win, tie, loss = "wins 1, ties 0 and loses 0", "wins 0, ties 1 and loses 0", "wins 0, ties 0 and loses 1"
+	for row, want := range map[string]string{
+		"| 0 | 2 | 0 | 0.0 s | 0.0 s | 0.0 s |":  win,
+		"| 0 | 0 | 0 | 0.0 s | never | 9.0 s |":  win,
+		"| 99 | 1 | 0 | never | 2.2 s | 1.2 s |": tie,
+		"| 0 | 0 | 1 | 0.0 s | 1.2 s | 2.2 s |":  tie,
+		"| 0 | 0 | 0 | never | never | never |":  tie,
+		"| 0 | 0 | 2 | never | never | never |":  loss,
+		"| 9 | 9 | 0 | never | 1.0 s | 2.1 s |":  loss,
+		"| 0 | 0 | – | 0.0 s | 0.0 s | – |":      loss,
+		"| 9 | – | 0 | never | – | 0.0 s |":      "wins 0, ties 0 and loses 0",
+	} {
+		files, _, err := readTexts(map[string]string{"kernel.txt": madeAt("abc") + kernelWithRejoining("\n| Fault | 1 s "+row+" |\n")})
+		require.NoError(t, err)
+		text, err := describeTally(files[0].tables[0])
+		require.NoError(t, err)
+		require.Contains(t, text, want, row)
+	}
+}
+
+func TestReadmeTakesItsTallyFromThePage(t *testing.T) {
+	const page = "It wins\n4, ties 17 and loses 2 of 23."
+	readme, err := updateReadme(readmeHeading+"In 30 s, it wins 1, ties 1\nand loses 1 by 1 s.", page)
+	require.NoError(t, err)
+	require.Equal(t, readmeHeading+"In 30 s, it wins 4, ties 17\nand loses 2 by 1 s.", readme)
+
+	_, err = updateReadme(readmeHeading+"It has 23 wins.", page)
+	require.ErrorContains(t, err, "must both have a tally")
+}
