@@ -19,7 +19,8 @@ func TestRejoiningHealsAPartition(t *testing.T) {
 		t.Skip(err)
 	}
 	schedule := &Schedule{Name: "partition", For: 25 * time.Second, Quick: true, fault: partition(1)}
-	options := Options{Size: 3, MaxClusters: 3, Timeout: 10 * time.Second, RejoinInterval: 2 * time.Second}
+	// The warmup ends the retries of each node's first Join, which would also heal the partition.
+	options := Options{Size: 3, MaxClusters: 3, Warmup: 5 * time.Second, Timeout: 10 * time.Second, RejoinInterval: 2 * time.Second}
 	outcomes := Run(t.Context(), []*Schedule{schedule}, options, func(Result) {})[0].outcomes
 	for _, v := range allVariants {
 		require.NoError(t, outcomes[v].Err, v.title)
