@@ -4,6 +4,10 @@ repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; chmod -R u+w "$work"; rm -rf "$work"' EXIT
 
+# A command that ends the script may print nothing, as grep -q does, so name it.
+set -E
+trap 'echo "${BASH_SOURCE[0]}:$LINENO: status $? from: $BASH_COMMAND" >&2' ERR
+
 fail() {
 	printf '%s\n' "$@" >&2
 	exit 1
