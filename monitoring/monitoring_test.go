@@ -250,12 +250,19 @@ func TestAlertsLinkToRunbook(t *testing.T) {
 	}
 }
 
-// promtool runs the Prometheus tool that checks and tests rules.
+// promtool runs the Prometheus tool that checks and tests rules. If the tool is unavailable, the
+// test is skipped, or fails with MEMBERLIST_TEST_NO_SKIP=1.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
-	path, err := exec.Command("./promtool").Output()
+	find := exec.Command("./promtool")
+	find.Stderr = t.Output()
+	path, err := find.Output()
 	if err != nil {
-		t.Skip("cannot find or download promtool (Debian package prometheus): ", err)
+		const problem = "cannot find or download promtool (Debian package prometheus):"
+		if os.Getenv("MEMBERLIST_TEST_NO_SKIP") == "1" {
+			t.Fatal(problem, err)
+		}
+		t.Skip(problem, err)
 	}
 	out, err := exec.Command(strings.TrimSpace(string(path)), args...).CombinedOutput()
 	if err != nil {

@@ -77,8 +77,8 @@ jobs:
     timeout-minutes: 240
     env:
       PART: ${{ matrix.part }}
-      # These parts use network namespaces.
-      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
+      # These parts use network namespaces, except "modules", which needs apt-get to download promtool.
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "modules", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
     steps:
       - uses: actions/checkout@v7
         with:
