@@ -5,6 +5,7 @@ package observed
 import (
 	"errors"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -290,5 +291,29 @@ func TestJoinWithKeysAndLabels(t *testing.T) {
 			theirs: "0, 1 error occurred: * failed to join 10.0.0.12:7946: EOF",
 			ours:   "0, 1 error occurred: * failed to join 10.0.0.12:7946: no answer, which can mean that the labels differ, or that only one side uses TLS: EOF",
 		}},
+	})
+}
+
+// One Join merges the sides of a partition that has outlasted GossipToTheDeadTime.
+func TestJoinAfterPartition(t *testing.T) {
+	compare(t, func(w *world) {
+		a, b := w.pair(withoutPushPull, withoutCompression)
+		c := w.start("c", withoutPushPull, withoutCompression)
+		w.join(c, a)
+		c.endpoint.SetSide(1)
+		time.Sleep(5 * time.Minute)
+		w.observe("members during the partition", a.view(), b.view(), c.view())
+		c.take()
+
+		c.endpoint.SetSide(0)
+		w.observe("result", format(c.Join(addresses(a))))
+		w.observe("joiner lists the seed when Join returns", slices.Contains(c.view(), "a"))
+		w.observe("joiner's NotifyMerge", len(c.take().only("NotifyMerge")))
+		time.Sleep(2 * time.Second)
+		w.observe("members soon after", a.view(), b.view(), c.view())
+	}, difference{
+		what:  "The tombstones outlast the partition, so the first push/pull only causes refutations.",
+		guide: "`NotifyMerge`, `LocalState` and `MergeRemoteState` run twice",
+		shows: []expected{{of: "joiner's NotifyMerge", theirs: "1", ours: "2"}},
 	})
 }
