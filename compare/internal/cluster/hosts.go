@@ -82,7 +82,7 @@ type serfAgent struct {
 
 func embedInSerf(h host, o *node.Options) task {
 	s := &serfAgent{host: h, id: nodeIDPrefix + o.Name, rng: h.random("reconnect"), failed: map[string]string{}}
-	o.UnderSerf = true
+	o.NoReconnect = true
 	changed := o.Changed
 	o.Changed = func(kind string, m node.Member) {
 		s.observe(kind, m)

@@ -50,6 +50,18 @@ var aims = []aim{
 		},
 	},
 	{
+		weight: 18, steps: drawPartitionAndJoin,
+		excluded: unsound + "Host Bandwidth WriteInterval MessageInterval UpdateInterval PingInterval",
+		dimensions: []dimension{
+			{"Nodes", 1, "2 2 3 3 4 5 6 8"},
+			{"Host", 0.7, "serf serf serf custom dskit"},
+			{"NoReconnect", 0.4, "true"},
+			{"Mixed", 0.1, "v0.7.0"},
+			{"Loss", 0.1, "0.01 0.05"},
+			shortPaths,
+		},
+	},
+	{
 		weight: 18, steps: drawFaultDuringLeave, excluded: "Mixed",
 		dimensions: []dimension{
 			{"App", 0.9, "queue queue map reconcile"},
@@ -72,7 +84,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 18, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
+		weight: 22, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "2 3 5 5 8"},
@@ -133,6 +145,29 @@ func drawLongFault(d stepDrawer) []Step {
 		Kind: pick(d.Rand, stepPartition, stepPartition, stepOutage, stepStall),
 		For:  between(d.Rand, 30*time.Second, time.Minute), Node: d.node(), Count: pick(d.Rand, 0, d.setup.Nodes/2),
 	}}
+}
+
+// drawPartitionAndJoin returns a partition that outlasts GossipToTheDeadTime, and then one Join across
+// it. A node that does not reconnect keeps its tombstones for only twice that time, so the partition
+// then ends sooner. Otherwise it lasts until reconnect pings are rare, or each side has forgotten the
+// other.
+func drawPartitionAndJoin(d stepDrawer) []Step {
+	su := d.setup
+	keptFor := su.config.GossipToTheDeadTime
+	partition := Step{Kind: stepPartition, Node: d.node(), Count: pick(d.Rand, 1, su.Nodes/2)}
+	partition.For = 3*su.minSuspicion() + between(d.Rand, 3*keptFor/2, 2*keptFor)
+	if su.reconnects() {
+		partition.For += between(d.Rand, 0, 8*time.Minute)
+	}
+	sides := []int{partition.Node, (partition.Node + partition.Count) % su.Nodes} // the first node of each
+	steps := []Step{partition}
+	if su.reconnects() && d.IntN(2) == 0 {
+		for _, first := range sides {
+			steps = append(steps, Step{Kind: stepForgetLost, At: between(d.Rand, partition.For/2, partition.For), Node: first})
+		}
+	}
+	joinAt := partition.For + between(d.Rand, time.Millisecond, time.Second)
+	return append(steps, Step{Kind: stepJoin, At: joinAt, Node: pick(d.Rand, sides...)})
 }
 
 // drawFaultDuringLeave returns a leave, and a fault of that node or of its peers that begins

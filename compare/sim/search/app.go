@@ -232,6 +232,20 @@ func (a *app) listsAt(p *process, at time.Duration) (lists bool) {
 	return lists
 }
 
+// listedAt returns the first time, at or after a given one, at which the application listed a process
+// as a member, or never.
+func (a *app) listedAt(p *process, after time.Duration) time.Duration {
+	if a.listsAt(p, after) {
+		return after
+	}
+	for _, e := range a.events {
+		if e.at >= after && e.kind != "leave" && e.member.Name == p.Name && e.member.Addr == p.Addr.String() {
+			return e.at
+		}
+	}
+	return never
+}
+
 // addedAt returns the time of the first join event for a process at or after a time, or never.
 func (a *app) addedAt(p *process, after time.Duration) time.Duration {
 	for _, e := range a.events {

@@ -59,6 +59,10 @@ func (su *Setup) hasSlowTransport() bool {
 	return su.RoundTrip > 100*time.Millisecond || lagsBehindGossip
 }
 
+// reconnects reports whether the library reconnects to dead members. Serf does that itself, at its own
+// pace.
+func (su *Setup) reconnects() bool { return su.Host != hostSerf && !su.NoReconnect }
+
 // roundTrip returns R, the longest time from a ping to its ack.
 func (su *Setup) roundTrip() time.Duration {
 	const lanRoundTrip = 2 * time.Millisecond // simnet.LAN rarely takes longer
@@ -123,6 +127,12 @@ func (s *simulation) suspicionBound() (time.Duration, bool) {
 // healingBound returns H, the time after the last fault within which all member lists are right.
 // The caller holds s.mu.
 func (s *simulation) healingBound() time.Duration { return s.detectionBound() + 2*s.pushPullPeriod() }
+
+// seedBound returns the time after Join within which the caller lists a seed that it had considered
+// gone. The caller holds s.mu.
+func (s *simulation) seedBound(at time.Duration) time.Duration {
+	return 5*s.setup.config.ProbeInterval + numTransfers*s.transferTime(at)
+}
 
 // dataAt returns the size and the number of the writes that had not been replaced at a time. No
 // queue and no user state was larger. The caller holds s.mu.

@@ -3,6 +3,7 @@ package search
 // This file makes and records the calls of the applications.
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -45,6 +46,8 @@ type call struct {
 	numDeliveries int           // how often the receiver of a message got it
 	deliveredAt   time.Duration // when it last did
 	followsJoin   bool          // the caller has just joined the receiver of the message
+	numJoined     int           // the result of Join
+	forgotten     *process      // the argument of Forget
 	timeout       time.Duration // the argument of Leave
 	isClose       bool          // Leave is called through Close
 	isHandedOver  bool          // the result of HandedOver after Leave
@@ -123,6 +126,18 @@ func (s *simulation) ping(from, to *process) {
 	s.call(&call{kind: callPing, caller: from, peers: []*process{to}}, func() error {
 		_, err := from.Ping(to.Name)
 		return err
+	})
+}
+
+// forget calls Forget. v0.7.0 lacks that method.
+func (s *simulation) forget(p, gone *process) {
+	if p.App.extensions == nil {
+		return
+	}
+	s.call(&call{kind: callForget, caller: p, forgotten: gone}, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		return p.App.extensions.Forget(ctx, gone.Name)
 	})
 }
 

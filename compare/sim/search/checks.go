@@ -22,6 +22,8 @@ const (
 	checkDetection     Check = "4 Detection"
 	checkSuspicionEnds Check = "4 Detection: suspicions end"
 	checkHealing       Check = "5 Healing"
+	checkJoinListsSeed Check = "5 Healing: Join lists the seed"
+	checkJoinMerges    Check = "5 Healing: Join merges both clusters"
 
 	checkReliableOnce     Check = "6 Reliable messages: nil means delivered once"
 	checkReliableSucceeds Check = "6 Reliable messages: succeed between healthy nodes"
@@ -72,7 +74,7 @@ var corpusChecks = []Check{checkNoDeaths, checkNoFailedCalls, checkNoLostWrites}
 // Checks lists all checks.
 var Checks = []Check{
 	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkRestarts, checkNoEarlyDeath,
-	checkDetection, checkSuspicionEnds, checkHealing,
+	checkDetection, checkSuspicionEnds, checkHealing, checkJoinListsSeed, checkJoinMerges,
 	checkReliableOnce, checkReliableSucceeds, checkReliableOutage, checkBroadcastSent, checkBroadcastEnds,
 	checkLeaveBroadcasts, checkLeaveState, checkLeaveFault, checkHandedOver,
 	checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,

@@ -113,21 +113,51 @@ func TestBroadcastMustArriveOverSlowTransport(t *testing.T) {
 	})
 }
 
+// addReport records that the first process other than victim has reported it as gone at a time.
+func addReport(s *simulation, victim *process, at time.Duration) {
+	observer := s.processes[slices.IndexFunc(s.processes, func(p *process) bool { return p.Number != victim.Number })]
+	report := event{kind: "leave", wasMember: true, at: at}
+	report.member.Name = victim.Name
+	report.member.Addr = victim.Addr.String()
+	report.member.Meta = victim.App.metadata()
+	observer.App.events = append(observer.App.events, report)
+	s.suspicions = append(s.suspicions, sighting{victim.Number, at})
+}
+
+func hasVanished(p *process) bool { return p.App.exit == exitVanish }
+
 // Under ckit with constant broadcasts, only a report about a vanished address is excused.
 func TestAccuracyExcusesOnlyVanishedAddressUnderCkit(t *testing.T) {
 	const plan = "Nodes=4 Host=ckit App=status; restart For=3s Node=2 Count=2 Exit=vanish Return=together"
 	reportAt := func(pick func(p *process) bool) func(*simulation) {
 		return func(s *simulation) {
 			victim := s.processes[slices.IndexFunc(s.processes, pick)]
-			report := event{kind: "leave", wasMember: true, at: victim.App.startedAt + 200*time.Second}
-			report.member.Name = victim.Name
-			report.member.Addr = victim.Addr.String()
-			s.processes[0].App.events = append(s.processes[0].App.events, report)
-			s.suspicions = append(s.suspicions, sighting{victim.Number, report.at})
+			addReport(s, victim, victim.App.startedAt+200*time.Second)
 		}
 	}
-	hasVanished := func(p *process) bool { return p.App.exit == exitVanish }
 	isSuccessor := func(p *process) bool { return p.App.life == 2 }
 	require.Nil(t, verdictAfter(t, plan, checkAccuracy, reportAt(hasVanished)).Violation)
 	require.NotNil(t, verdictAfter(t, plan, checkAccuracy, reportAt(isSuccessor)).Violation)
+}
+
+func TestAccuracyDoesNotExcuseReportBeforeHostVanishes(t *testing.T) {
+	verdict := verdictAfter(t, "Nodes=4 Host=ckit App=status LostHosts=1", checkAccuracy, func(s *simulation) {
+		victim := s.processes[slices.IndexFunc(s.processes, hasVanished)]
+		addReport(s, victim, victim.App.stoppedAt-20*time.Second)
+	})
+	require.NotNil(t, verdict.Violation)
+}
+
+// After Forget of a running process, a report about it is excused only until the sides have merged.
+func TestAccuracyExcusesForgetOnlyUntilMerge(t *testing.T) {
+	const plan = "Nodes=4; partition For=60s Node=2 Count=2; forget-lost At=50s Node=2; join At=61s Node=2; wait For=100s"
+	reportAfterJoin := func(delay time.Duration) func(*simulation) {
+		return func(s *simulation) {
+			joins := s.callsOf(callJoin)
+			across := joins[len(joins)-2] // the last one is that of the node that replaces another
+			addReport(s, s.processes[1], across.from+delay)
+		}
+	}
+	require.Nil(t, verdictAfter(t, plan, checkAccuracy, reportAfterJoin(0)).Violation)
+	require.NotNil(t, verdictAfter(t, plan, checkAccuracy, reportAfterJoin(30*time.Second)).Violation)
 }

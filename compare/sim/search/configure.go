@@ -20,6 +20,7 @@ func (s *simulation) baseOptions(number int) node.Options {
 	o := node.Options{
 		Name: nameOf(number), Preset: su.Preset, Settings: su.configSettings,
 		Streams: su.Host == hostStreams, EnableCompression: su.Compress, UsesInvalidates: su.Unnamed,
+		NoReconnect: su.NoReconnect,
 	}
 	if su.Zones {
 		o.Zone = zoneOf

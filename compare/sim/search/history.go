@@ -99,6 +99,16 @@ func (h *history) recordHealed() {
 	h.healedAt = append(h.healedAt, h.now())
 }
 
+// healedAfter returns when all member lists were first seen to be right after a time, or never.
+func (h *history) healedAfter(at time.Duration) time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if i, _ := slices.BinarySearch(h.healedAt, at); i < len(h.healedAt) {
+		return h.healedAt[i]
+	}
+	return never
+}
+
 // hasFault reports whether a fault for which matches returns true overlaps a span.
 func (h *history) hasFault(during span, matches func(*fault) bool) bool {
 	h.mu.Lock()

@@ -226,6 +226,7 @@ func (s *simulation) awaitHealing(stableFor time.Duration) (took time.Duration, 
 		s.couldFailIf(checkHealing, !s.history.isFaultless(span{wrongAt - s.setup.minSuspicion(), wrongAt}))
 		s.expectWithin(checkHealing, max(0, wrongAt-began), bound, "healing (%s)", s.lastWrong.ofSubjects)
 	}
+	s.checkJoinMerges()
 	return max(0, s.lastWrong.ofAllAt-began), isHealed
 }
 
@@ -333,6 +334,7 @@ func (s *simulation) checkHistory() {
 	for _, c := range s.calls {
 		switch c.kind {
 		case callJoin:
+			s.checkJoinListsSeeds(c)
 			s.checkJoinOnSlowLink(c)
 		case callReliable:
 			s.checkReliable(c)

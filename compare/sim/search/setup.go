@@ -29,6 +29,7 @@ type Setup struct {
 	KeySize     int     // 0 means no encryption
 	Compress    bool
 	Allowlist   bool // Config.CIDRsAllowed admits only the addresses of the cluster
+	NoReconnect bool // Config.ReconnectInterval is 0, as under Serf, but the application does not reconnect either
 	Zones       bool // the even and the odd nodes form two zones of a ZoneSelection
 
 	RoundTrip     time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN

@@ -29,6 +29,8 @@ const (
 	stepRolling       StepKind = "rolling"
 	stepLeaveAndJoin  StepKind = "leave-and-join"
 	stepLeaveAndClose StepKind = "leave-and-close"
+	stepJoin          StepKind = "join"
+	stepForgetLost    StepKind = "forget-lost"
 	stepVisits        StepKind = "visits"
 	stepBurst         StepKind = "burst"
 	stepImport        StepKind = "import"
@@ -86,6 +88,8 @@ func stepKinds() []stepKind {
 		{stepTwin, 1, nil, drawFault, sim.startTwin},
 		{"stranger", 3, isGuarded, drawFault, sim.startStrangers},
 		{"forget", 1, nil, drawFault, sim.crashAndForget},
+		{stepForgetLost, 1, nil, drawInstant, sim.forgetLost},
+		{stepJoin, 2, nil, drawInstant, sim.joinPrevious},
 		{"wait", 1, nil, drawFault, sim.wait},
 
 		{stepBurst, 4, hasDelegate, drawBurst, sim.writeBurst},
@@ -117,6 +121,7 @@ func stepKindNamed(name StepKind) (stepKind, bool) {
 	return kinds[i], true
 }
 
+func drawInstant(stepDrawer) Step      { return Step{} }
 func drawOutage(d stepDrawer) Step     { return Step{For: d.outage(), Count: d.group()} }
 func drawFault(d stepDrawer) Step      { return Step{For: d.duration()} }
 func drawGroupFault(d stepDrawer) Step { return Step{For: d.duration(), Count: d.group()} }

@@ -70,6 +70,33 @@ func (s *simulation) syncWithNext(st Step) {
 	})
 }
 
+// joinPrevious makes a node call Join once with the node before it. If a partition affects a group
+// that begins with one of the two, they are on different sides.
+func (s *simulation) joinPrevious(st Step) {
+	seed := s.Process((st.Node + s.setup.Nodes - 1) % s.setup.Nodes)
+	if p := s.target(st); p != nil && s.canCall(p) {
+		s.joinThrough(p, seed)
+	}
+}
+
+// forgetLost makes a node call Forget for each running process that it has reported as gone, like an
+// operator who takes the other side of a partition for failed.
+func (s *simulation) forgetLost(st Step) {
+	p := s.target(st)
+	if p == nil {
+		return
+	}
+	var forgetting sync.WaitGroup
+	for _, peer := range s.joinedPeers(p) {
+		var isLost bool
+		s.locked(func() { isLost = p.App.removedAt(peer, 0) != never && !p.App.listsAt(peer, s.Net.Now()) })
+		if isLost {
+			forgetting.Go(func() { s.forget(p, peer) })
+		}
+	}
+	forgetting.Wait()
+}
+
 // wait only extends the workload.
 func (s *simulation) wait(st Step) { time.Sleep(st.For) }
 

@@ -4,7 +4,6 @@ package search
 
 import (
 	"bytes"
-	"context"
 	"net/netip"
 	"slices"
 	"sync"
@@ -144,15 +143,9 @@ func (s *simulation) crashAndForget(st Step) {
 	st.Exit = exitVanish
 	s.stopForGood(st)
 	time.Sleep(st.For)
-	p := s.Process((st.Node + 1) % s.setup.Nodes)
-	if !p.IsRunning() || p.App.extensions == nil {
-		return
+	if p := s.Process((st.Node + 1) % s.setup.Nodes); p.IsRunning() {
+		s.forget(p, gone)
 	}
-	s.call(&call{kind: callForget, caller: p}, func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		defer cancel()
-		return p.App.extensions.Forget(ctx, gone.Name)
-	})
 }
 
 // startTwin runs a second process with the name of a node, and then lets it crash.

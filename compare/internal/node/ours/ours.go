@@ -25,7 +25,7 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	case "local":
 		config = memberlist.DefaultLocalConfig()
 	}
-	if o.UnderSerf {
+	if o.NoReconnect {
 		config.ReconnectInterval = 0
 	}
 	if o.Zone != nil {
