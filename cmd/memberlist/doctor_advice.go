@@ -35,6 +35,12 @@ func blockedPortAdvice(protocol string) string {
 	return "Check that its port is open for " + protocol + " in its host's firewall and along the path."
 }
 
+// localAddressAdvice returns the advice for members that advertise a local address, although other
+// members advertise routable ones.
+func localAddressAdvice(who string) string {
+	return "Set Config.BindAddr or Config.AdvertiseAddr on " + who + " to an address that the other members can reach."
+}
+
 // adviceForFailedStream returns the advice for a node that acks pings, but did not return its
 // member list.
 func (p *checkedNode) adviceForFailedStream() string {

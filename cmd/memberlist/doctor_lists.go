@@ -70,6 +70,12 @@ func (l *nodeList) get(name string) (state memberlist.NodeStateType, addr string
 	return memberlist.NodeStateType(l.states[number] - 1), addr, true
 }
 
+// accuses reports whether the list has the named node as suspect or dead.
+func (l *nodeList) accuses(name string) bool {
+	state, _, listed := l.get(name)
+	return listed && (state == memberlist.StateSuspect || state == memberlist.StateDead)
+}
+
 // all iterates over the names and states in the list.
 func (l *nodeList) all() iter.Seq2[string, memberlist.NodeStateType] {
 	return func(yield func(string, memberlist.NodeStateType) bool) {

@@ -135,8 +135,12 @@ func (ev *evidence) lossFaults() []*outage {
 }
 
 // attribute splits failures into episodes, and returns an outage of the given kind for each member
-// that is involved in at least minTimes failures of an episode.
+// that is involved in at least minTimes failures of an episode. It ignores the failures of a
+// stranded member, because pings and acks for that member both go to its advertised address.
 func (ev *evidence) attribute(kind incidentKind, failures []linkFailure, minTimes int) (found []*outage) {
+	failures = slices.DeleteFunc(failures, func(f linkFailure) bool {
+		return ev.member(f.from).isStranded || ev.member(f.to).isStranded
+	})
 	slices.SortStableFunc(failures, func(a, b linkFailure) int { return cmp.Compare(a.firstAt, b.firstAt) })
 	for len(failures) > 0 {
 		end, lastAt := 1, failures[0].at

@@ -138,6 +138,9 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindUnknown, variantSharedAddress}: {
 		"WHO stopped responding to probes at {an address|addresses} that another running member advertises too",
 		"Set Config.AdvertiseAddr and AdvertisePort on WHO to {an address of its own|addresses of their own}."},
+	{kindUnknown, variantLocalAddress}: {
+		"WHO {advertises|advertise} ADDRS, which other hosts cannot reach",
+		localAddressAdvice("WHO") + " If all members are meant to run on one host, check whether {it is|they are} running."},
 	{kindUnknown, variantNoJournal}: {
 		"WHO stopped responding to probes, and {has|have} no journal for that time",
 		"The cause is unknown; check the host's logs. A journal survives a restart only with Config.PeersFile, and hashicorp/memberlist does not keep one."},
@@ -243,7 +246,8 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	oneSide, otherSide := sides(group)
 	placeholders := strings.NewReplacer(
 		"WHO", joinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
-		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "PEERS", joinNames(sortedKeys(peers)))
+		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "PEERS", joinNames(sortedKeys(peers)),
+		"ADDRS", ev.addrsText(nodes))
 	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
 	summary := fill(words.summary)
 	return incident{
@@ -404,6 +408,15 @@ func (ev *evidence) dialErrorText(group []*outage) string {
 		return ""
 	}
 	return "This command could not connect (" + strings.Join(sortedKeys(texts), "; ") + ")"
+}
+
+// addrsText returns the distinct addresses of the named members.
+func (ev *evidence) addrsText(names []string) string {
+	addrs := make(map[string]bool)
+	for _, name := range names {
+		addrs[ev.member(name).addr] = true
+	}
+	return joinNames(sortedKeys(addrs))
 }
 
 // lastedText returns how long the stalls or silences of a group lasted.

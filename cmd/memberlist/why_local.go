@@ -1,0 +1,124 @@
+package main
+
+// This file deals, for the why command, with members that advertise a local address, such as
+// 127.0.0.1, while other members advertise routable ones. That works on a single host. Otherwise
+// the member is stranded: whoever uses its address from another host reaches only their own host.
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// classifyAddrs reports whether some member of a list has a routable address, and whether such an
+// address belongs to another host.
+func classifyAddrs(list *memberlist.PeekResult) (hasRoutable, hasRemote bool) {
+	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
+	for i := range list.Nodes {
+		if n := &list.Nodes[i]; n.State != memberlist.StateLeft && !isLocalAddr(n.Address()) {
+			hasRoutable = true
+			hasRemote = hasRemote || !isAddrIn(n.Address(), own)
+		}
+	}
+	return hasRoutable, hasRemote
+}
+
+// discardForeignResponses discards what other nodes of this host have responded at the addresses of
+// members that may be elsewhere. A response does not name its sender, but a node acks a ping only
+// for its own name, or without a name.
+func (s *survey) discardForeignResponses(ctx context.Context) {
+	doubtful := slices.DeleteFunc(slices.Clone(s.observers), func(o *observer) bool {
+		return !o.mayBeElsewhere || (o.result != queryOK && o.result != queryFailed)
+	})
+	if len(doubtful) == 0 {
+		return
+	}
+	pinger, err := s.transportPinger()
+	if err != nil { // with TLS, a ping needs a certificate, although a query may not
+		return
+	}
+	defer pinger.Shutdown()
+	ctx, cancel := context.WithTimeout(ctx, 2*pingInterval)
+	defer cancel()
+	var pings sync.WaitGroup
+	for _, o := range doubtful {
+		pings.Go(func() {
+			at := netip.MustParseAddrPort(o.addr) // isLocalAddr has parsed it
+			if byName, byAddress := s.pingNode(ctx, pinger, o.name, udpAddr(at)); byAddress && !byName {
+				*o = observer{name: o.name, addr: o.addr, state: o.state, result: queryShadowed, handshake: o.handshake, mayBeElsewhere: true}
+			}
+		})
+	}
+	pings.Wait()
+}
+
+// isStranded reports whether a member's local address explains why peers do not reach it.
+func (ev *evidence) isStranded(m *observer) bool {
+	if !m.mayBeElsewhere {
+		return false
+	}
+	for _, owner := range ev.members {
+		if owner.addr == m.addr && owner.result == queryOK { // m or its successor runs on this host
+			return owner.hasRemotePeer && !ev.stayedAlive(m.name)
+		}
+	}
+	switch m.result {
+	case queryShadowed: // a member whose certificate has a wrong name looks like another node
+		return m.handshake == handshakeNoFault || !ev.stayedAlive(m.name)
+	case queryRefused, queryUnreachable, queryReplaced:
+		return !ev.stayedAlive(m.name)
+	}
+	return false
+}
+
+// movedAt returns when a member took its current address, or -never if no journal shows a move.
+func (ev *evidence) movedAt(name string) time.Duration {
+	at := -never
+	for _, e := range ev.about[name] {
+		if e.reason == memberlist.ReasonReplaced {
+			at = e.at
+		}
+	}
+	return at
+}
+
+// stayedAlive reports whether a member has gone unsuspected at its current address for longer than
+// the failure detector needs, which shows that its peers could reach that address.
+func (ev *evidence) stayedAlive(name string) bool {
+	movedAt, aliveAt := ev.movedAt(name), never
+	for _, e := range ev.about[name] {
+		switch {
+		case e.at < movedAt:
+		case e.isChangeTo(memberlist.StateAlive):
+			aliveAt = min(aliveAt, e.at)
+		case e.isObservation():
+		case e.at-aliveAt >= ev.intervals(15):
+			return true
+		default:
+			aliveAt = never
+		}
+	}
+	return -aliveAt >= ev.intervals(15)
+}
+
+// localAddressFaults finds the stranded members that peers have failed to reach. Such a member may
+// refute each suspicion in time, but the fault lasts.
+func (ev *evidence) localAddressFaults() (found []*outage) {
+	for _, name := range sortedKeys(ev.members) {
+		if !ev.members[name].isStranded {
+			continue
+		}
+		movedAt := ev.movedAt(name)
+		isFailure := func(e *journalEntry) bool { return e.at >= movedAt && e.isAccusation() }
+		if i := slices.IndexFunc(ev.about[name], isFailure); i >= 0 {
+			c := cause{kind: kindUnknown, variant: variantLocalAddress, from: ev.about[name][i].at, to: never}
+			found = append(found, survivedOutage(name, c))
+		}
+	}
+	return found
+}
