@@ -179,15 +179,27 @@ func (s *simulation) fitsInStream() bool {
 // stallsStreams reports whether a segment can wait in a link's queue for TCPTimeout, so that its
 // stream makes no progress for that long.
 func (su *Setup) stallsStreams() bool {
+	if su.Bufferbloat {
+		return time.Duration(su.Nodes)*su.drainTime() >= su.config.TCPTimeout
+	}
+	return !su.isLossless() && su.drainTime() >= su.config.TCPTimeout
+}
+
+// drainTime returns the time that the narrowest link needs for the data that one stream has in its
+// buffers, or 0 if all links are unlimited.
+func (su *Setup) drainTime() time.Duration {
 	bandwidth := su.narrowestBandwidth()
 	if bandwidth == 0 {
-		return false
+		return 0
 	}
-	drainTime := time.Duration(8*su.network().Window(bandwidth)) * time.Second / time.Duration(bandwidth)
-	if su.Bufferbloat {
-		return time.Duration(su.Nodes)*drainTime >= su.config.TCPTimeout
-	}
-	return !su.isLossless() && drainTime >= su.config.TCPTimeout
+	return time.Duration(8*su.network().Window(bandwidth)) * time.Second / time.Duration(bandwidth)
+}
+
+// outlastsRetransmissions reports whether a stream survives the loss of a few segments in a row. TCP
+// waits a second for the first retransmission of a handshake, and doubles that each time.
+func (su *Setup) outlastsRetransmissions() bool {
+	const minTimeout = 8 * time.Second
+	return su.Loss == 0 || su.config.TCPTimeout >= minTimeout
 }
 
 // numTransfers is the multiple of X that the time bounds allow for. A node sends its data to

@@ -52,7 +52,7 @@ func (s *simulation) hasRecordOfEnd(p *process, at time.Duration) bool {
 // checkJoinMerges checks the member lists that advance has seen since a Join that has connected all
 // running processes, whether or not the nodes reconnect. The caller holds s.mu.
 func (s *simulation) checkJoinMerges() {
-	if !s.canHeal() || s.plan.isForged() {
+	if !s.canHeal() || !s.setup.outlastsRetransmissions() || s.plan.isForged() {
 		return
 	}
 	for _, c := range s.callsOf(callJoin) {

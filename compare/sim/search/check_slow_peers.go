@@ -186,10 +186,23 @@ func (s *simulation) checkJoinOnSlowLink(c *call) {
 	hasOtherFault := s.history.hasFault(c.span, func(f *fault) bool { return f.class != saturation && f.class != absence })
 	hasGone := func(p *process) bool { return s.history.isAbsent(p.Number, span{c.from + 1, c.to}) }
 	seeds := slices.DeleteFunc(slices.Clone(c.peers), hasGone) // Join succeeds if any seed does
-	if hasOtherFault || hasGone(c.caller) || len(seeds) == 0 {
+	if hasOtherFault || hasGone(c.caller) || len(seeds) == 0 || s.isStalledByOtherJoins(c) {
 		return
 	}
 	hasFreeLink := func(p *process) bool { return s.history.isUndisturbed(p.Number, c.span) }
 	s.couldFailIf(checkSlowJoin, !hasFreeLink(c.caller) || !slices.ContainsFunc(seeds, hasFreeLink))
 	s.expect(checkSlowJoin, c.err == nil, "%s returns %v", c, c.err)
+}
+
+// isStalledByOtherJoins reports whether so many calls to Join share the link of a seed that a request
+// can stay in its sender's buffers for TCPTimeout, where the library cannot see its progress.
+func (s *simulation) isStalledByOtherJoins(c *call) bool {
+	isSeed := func(p *process) bool { return slices.Contains(c.peers, p) }
+	numSharing := 0
+	for _, other := range s.callsOf(callJoin) {
+		if other.overlaps(c.span) && slices.ContainsFunc(other.peers, isSeed) {
+			numSharing++
+		}
+	}
+	return numSharing > 1 && time.Duration(numSharing)*s.setup.drainTime() >= s.setup.config.TCPTimeout
 }

@@ -132,7 +132,7 @@ func (s *simulation) measureHistory() {
 	for _, p := range s.processes {
 		s.outcome.NodeTime += p.App.stoppedAt - p.App.startedAt
 	}
-	s.measure(metricFalsePositives, float64(len(s.falsePositives(func(event) bool { return false }))))
+	s.measure(metricFalsePositives, float64(len(s.falsePositives(s.isCausedByForget))))
 	s.measureRemovals()
 	s.measureWrites()
 	s.measureLostWrites()
