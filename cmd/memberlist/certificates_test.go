@@ -131,6 +131,19 @@ func (s scenario) rejects(observer, rejecter, holder string, from, to float64) {
 	s.add(observer, e)
 }
 
+// A node whose seeds include itself can reject its own certificate.
+func TestWhyReportsNodeThatRejectsItself(t *testing.T) {
+	for _, rejecters := range [][]string{{"x"}, {"a", "x"}} {
+		s := newScenario("a", "x")
+		for _, rejecter := range rejecters {
+			s.rejects("x", rejecter, "x", 0, 10)
+		}
+		found := s.explain()
+		require.Len(t, found, 1)
+		require.Contains(t, found[0].Text, "The certificate of x was rejected by "+joinNames(rejecters))
+	}
+}
+
 func TestCertificateRejectionsExplainOutages(t *testing.T) {
 	revoke := func(s scenario, until float64) {
 		for _, peer := range []string{"a", "b"} {

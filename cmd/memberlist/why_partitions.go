@@ -69,7 +69,8 @@ func sides(group []*outage) (one, other []string) {
 	lost := make(map[string][]string) // the members with which each member lost contact
 	for _, o := range group {
 		for _, peer := range o.peers {
-			if !slices.Contains(lost[o.name], peer) {
+			// A node can reject its own certificate, but no move would separate it from itself.
+			if peer != o.name && !slices.Contains(lost[o.name], peer) {
 				lost[o.name] = append(lost[o.name], peer)
 				lost[peer] = append(lost[peer], o.name)
 			}
