@@ -117,7 +117,7 @@ func bubbleGoroutines() []string {
 // receiver type.
 func bubbleGoroutinesOf(receiver string) []string {
 	return slices.DeleteFunc(bubbleGoroutines(), func(stack string) bool {
-		return !strings.Contains(stack, "memberlist.("+receiver+")")
+		return !strings.Contains(stack, ".("+receiver+")")
 	})
 }
 
