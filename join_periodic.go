@@ -324,7 +324,7 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 		return err
 	})
 	if result.needsRepeat && !isKnown() {
-		_, err = r.window.joinAgain(r.lifecycle.ctx, a)
+		_, err = r.window.join(r.lifecycle.ctx, a, nil)
 	}
 	return err
 }

@@ -48,21 +48,11 @@ func (w *joinWindow) join(ctx context.Context, to Address, reentry *reentry) (re
 	return result, err
 }
 
-// joinAgain performs the second push/pull that a joinResult asks for, and returns the sequence
-// number of the last event. It makes a single attempt, because the seed has already been joined.
-func (w *joinWindow) joinAgain(ctx context.Context, to Address) (eventSeq uint64, err error) {
-	err = w.attempt(ctx, to, w.newShare(ctx), func(ps pushPullStream) (err error) {
-		eventSeq, err = ps.initiate(true, nil)
-		return err
-	})
-	return eventSeq, err
-}
-
 // run opens a stream to a seed and calls pushPull with it. If competition with other large
 // transfers may have made the push/pull fail, run repeats it when it is the seed's turn. A seed
 // gets at most one turn in each of the two windows.
 func (w *joinWindow) run(ctx context.Context, to Address, pushPull func(pushPullStream) error) error {
-	share := w.newShare(ctx)
+	share := &windowShare{window: w, reservation: reservation{budget: w.budget, ctx: ctx}}
 	var hadTurnIn *streamBudget
 	for {
 		err := w.attempt(ctx, to, share, pushPull)
@@ -118,11 +108,6 @@ type windowShare struct {
 	reservation reservation
 	numBytes    int       // bytes that the push/pull needs, whether or not it holds them
 	lastFitAt   time.Time // when the response began, or last had space in the window
-}
-
-// newShare returns the empty share of a push/pull that has not begun.
-func (w *joinWindow) newShare(ctx context.Context) *windowShare {
-	return &windowShare{window: w, reservation: reservation{budget: w.budget, ctx: ctx}}
 }
 
 // errJoinWindowFull ends a push/pull that did not get space in the join window in time.

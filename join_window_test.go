@@ -192,6 +192,41 @@ func TestSeedsAreJoinedOnSlowLink(t *testing.T) {
 	})
 }
 
+// The seed beyond the partition goes first. Its second push/pull then competes with the transfer to
+// a seed on the joiner's own side, and has to wait for its turn.
+func TestJoinMergesPartitionOnSlowLink(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		const keptFor = 2 * time.Minute // the tombstones neither expire nor are recent during the Join
+		onlyJoinMerges := func(cfg *Config) {
+			cfg.GossipToTheDeadTime = keptFor
+			cfg.ReconnectInterval = 0
+			cfg.PushPullInterval = 0
+		}
+		near := c.addNode("near", onlyJoinMerges, noCompression)
+		far := c.addNode("far", onlyJoinMerges, noCompression)
+		delayNear := wrapDialedConns(func(conn net.Conn) net.Conn {
+			if conn.RemoteAddr().String() == near.LocalNode().Address() {
+				time.Sleep(2 * time.Second)
+			}
+			return conn
+		})
+		m := c.addNode("m", onlyJoinMerges, withStateOfSize(2e6), withLinkRate(5e6), delayNear)
+		joinNode(t, far, near)
+		joinNode(t, m, near)
+		time.Sleep(5 * time.Second)
+		c.network.Partition([]string{"far"})
+		time.Sleep(3 * keptFor / 2)
+		require.Equal(t, 2, m.NumMembers())
+		c.network.Heal()
+
+		joined, err := m.Join([]string{near.LocalNode().Address(), far.LocalNode().Address()})
+		require.NoError(t, err)
+		require.Equal(t, 2, joined)
+		require.Equal(t, 3, m.NumMembers())
+	})
+}
+
 func TestJoinOnFastLinkRepeatsNoExchange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
