@@ -63,19 +63,17 @@ const (
 		"False positives at healthy nodes | False positives at nodes with held traffic | Idle packet traffic per node, bytes/s |\n|---|\n"
 	searchHeaders = "| Check | Plans in which it could fail | Violations | Largest share of a time bound |\n|---|\n" +
 		"| Accuracy | 20% | 1 |  |\n| Not worse than v0.7.0 | 100% | 2 |  |\n\n| Extent |  |\n|---|\n"
-	kernelHeaders = "| Fault | Duration | False positives, v0.7.0 | False positives, this library | " +
-		"Time to converge, v0.7.0 | Time to converge, this library | Timer delay |\n|---|\n\n" +
+	kernelHeaders = "| Fault | Duration | False positives, v0.7.0 | False positives, v0.7.0 rejoining | False positives, this library | " +
+		"Time to converge, v0.7.0 | Time to converge, v0.7.0 rejoining | Time to converge, this library | Timer delay |\n|---|\n\n" +
 		"|  | Kills | Median | Maximum |\n|---|\n\n" +
 		"| Fault | Duration | Goroutines, v0.7.0 | Goroutines, this library | Heap in KiB, v0.7.0 | " +
 		"Heap in KiB, this library | Open files, v0.7.0 | Open files, this library |\n|---|\n"
 )
 
-// kernelWithRejoining returns a kernel.txt whose first table has the rejoining v0.7.0 and some rows.
-func kernelWithRejoining(rows string) string {
-	_, otherTables, _ := strings.Cut(kernelHeaders, "\n\n")
-	return "| Fault | Duration | False positives, v0.7.0 | False positives, v0.7.0 rejoining | False positives, this library | " +
-		"Time to converge, v0.7.0 | Time to converge, v0.7.0 rejoining | Time to converge, this library | Timer delay |\n|---|" +
-		rows + "\n" + otherTables
+// kernelWithFaults returns a kernel.txt whose first table has some rows.
+func kernelWithFaults(rows string) string {
+	faultsHeader, otherTables, _ := strings.Cut(kernelHeaders, "\n\n")
+	return faultsHeader + rows + "\n" + otherTables
 }
 
 func TestPageListsExactlyTheWorseResults(t *testing.T) {
@@ -181,7 +179,7 @@ A run failed: kill, here, seed 3: panic
 			"Stall, 5 s: heap before → after, KiB | 300 → 300 | 300 → 400",
 			"missed: Stall, 5 s: 1 false positives |  | failed",
 		}},
-		{"kernel.txt", kernelWithRejoining(`
+		{"kernel.txt", kernelWithFaults(`
 | Neither | 1 s | 9 | 1 | 1 | never | 1.0 s | 1.0 s |  |
 | Rejoining | 1 s | 9 | 0 | 1 | never | 1.0 s | 2.0 s |  |
 | Plain | 1 s | 0 | 0 | 0 | 1.0 s | 3.0 s | 2.0 s |  |

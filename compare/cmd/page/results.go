@@ -38,18 +38,6 @@ type table struct {
 // cell returns a row's cell in the named column, which must exist.
 func (t table) cell(row []string, column string) string { return row[slices.Index(t.header, column)] }
 
-// addSecondReferences adds a column without results for each second reference that was not recorded.
-func (t *table) addSecondReferences() {
-	for _, column := range t.spec.secondReferences {
-		if !slices.Contains(t.header, column) {
-			t.header = append(t.header, column)
-			for i := range t.rows {
-				t.rows[i] = append(t.rows[i], noResult)
-			}
-		}
-	}
-}
-
 // label returns the name of a row.
 func (t table) label(row []string) string {
 	var parts []string
@@ -106,7 +94,6 @@ func parseFile(text string, spec fileSpec) (resultFile, error) {
 	}
 	for i := range file.tables {
 		file.tables[i].spec = spec.tables[i]
-		file.tables[i].addSecondReferences()
 		if err := file.tables[i].checkColumns(); err != nil {
 			return resultFile{}, fmt.Errorf("table %d: %w", i+1, err)
 		}

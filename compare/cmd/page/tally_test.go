@@ -21,7 +21,7 @@ func TestTallyComparesWithTheRejoiningReference(t *testing.T) {
 		"| 0 | 0 | – | 0.0 s | 0.0 s | – |":      loss,
 		"| 9 | – | 0 | never | – | 0.0 s |":      "wins 0, ties 0 and loses 0",
 	} {
-		files, _, err := readTexts(map[string]string{"kernel.txt": madeAt("abc") + kernelWithRejoining("\n| Fault | 1 s "+row+" |\n")})
+		files, _, err := readTexts(map[string]string{"kernel.txt": madeAt("abc") + kernelWithFaults("\n| Fault | 1 s "+row+" |\n")})
 		require.NoError(t, err)
 		text, err := describeTally(files[0].tables[0])
 		require.NoError(t, err)

@@ -6,7 +6,11 @@ package main
 // page. A result that is missing here appears with its recorded label, and fails a test.
 var worseLabels = map[string]string{
 	// kernel.txt
-	"8 nodes killed in sequence, 16 s: time to converge": "8 of 24 processes are killed, 2 s apart: time to converge, from 2 s after the last",
+	"Cluster split in half, 90 s: time to converge":                                   "The cluster is split in half for 90 s: time to converge",
+	"1 node isolated, 90 s: time to converge":                                         "The same with 1 node isolated",
+	"Packets reordered, with delays of up to 100 ms, 30 s: open files before → after": "Reordered packets: most open files of a process, before → after",
+	"50% of packets duplicated, 30 s: heap before → after, KiB":                       "Duplicated packets: largest heap, before → after, KiB",
+	"4 network interfaces down, 30 s: heap before → after, KiB":                       "The same with 4 network interfaces down",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: packet traffic per node, bytes/s",
@@ -26,10 +30,9 @@ var worseLabels = map[string]string{
 	"ckit/aged/busy: unsent packets":   "The same with 5 processes, whose traffic is held half of the time",
 
 	// hosts.txt
+	"dskit, 4 of 12 hosts lost: dials per node per second in the last minute":  "The same in the run's last minute",
 	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
-	"ckit, 4 of 40 hosts lost: detection, s":                                   "4 of 40 ckit hosts vanish: seconds until all are removed",
 	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
-	"dskit, rolling restart of 36 nodes: duration, s":                          "Rolling restart of 36 dskit nodes: duration in seconds",
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
@@ -39,6 +42,9 @@ var worseLabels = map[string]string{
 	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "The same: allocations",
 
 	// hostile.txt
+	"Forged move of a member to another address: time until all nodes list the member at its real address again": "Forged move of a member: time until all nodes list its real address again",
+	"Packets with a downgraded encryption version: CPU time":                                                     "Packets with a downgraded encryption version: CPU time",
+	"Idle connections: CPU time": "4,000 idle connections: CPU time",
 	"Accusations against nodes with long names: heap retained 1 min later":                                      "Accusations with names of up to 16 MiB: heap retained 1 min later",
 	"Members at the address of a third party: packets sent to that address in 3 hours":                          "20 forged members at a third party's address: packets to it in 3 hours",
 	"Repeated suspicions: CPU time":                                                                             "100,000 forged suspicions and refutations: CPU time",
@@ -50,12 +56,11 @@ var worseLabels = map[string]string{
 	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
 	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
 	"Membership events for a slow application: CPU time":                                                        "The same: CPU time",
-	"Forged log lines: CPU time":                                   "Ping to a name with line breaks: CPU time",
-	"One large push/pull: heap retained 1 min later":               "Push/pull with 15 MiB of user state: heap retained 1 min later",
-	"One large push/pull: CPU time":                                "The same: CPU time",
-	"Forged digests: state exchanges that the node starts":         "Acks with forged digests: state exchanges that the node starts in 10 min",
-	"Delta syncs with many bucket digests: bytes sent in response": "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: bytes sent in response",
-	"Delta syncs with many bucket digests: CPU time":               "The same: CPU time",
+	"One large push/pull: heap retained 1 min later":                                                            "Push/pull with 15 MiB of user state: heap retained 1 min later",
+	"One large push/pull: CPU time":                                                                             "The same: CPU time",
+	"Forged digests: state exchanges that the node starts":                                                      "Acks with forged digests: state exchanges that the node starts in 10 min",
+	"Delta syncs with many bucket digests: bytes sent in response":                                              "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: bytes sent in response",
+	"Delta syncs with many bucket digests: CPU time":                                                            "The same: CPU time",
 }
 
 // repeatedResults maps the recorded label of a result to the label of an earlier result of the same
