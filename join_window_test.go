@@ -197,6 +197,7 @@ func TestSeedsAreJoinedOnSlowLink(t *testing.T) {
 func TestJoinMergesPartitionOnSlowLink(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
+		c.network.SetLatency(time.Millisecond, 0)
 		const keptFor = 2 * time.Minute // the tombstones neither expire nor are recent during the Join
 		onlyJoinMerges := func(cfg *Config) {
 			cfg.GossipToTheDeadTime = keptFor
