@@ -49,9 +49,9 @@ type Variant struct {
 	Rejoin   bool     `json:"rejoin,omitempty"` // rejoin the seed nodes periodically
 }
 
-// tunedVariant is v0.7.0 with the workarounds that its users apply. MetalLB, Antrea, Weaviate and
-// Serf rejoin their seed nodes periodically; other users let a new address replace a dead node
-// early, and lengthen the suspicion timeout.
+// tunedVariant is v0.7.0 with the workarounds that its users apply. MetalLB, Antrea and Weaviate
+// rejoin their seed nodes periodically; other users let a new address replace a dead node early, and
+// lengthen the suspicion timeout.
 var tunedVariant = Variant{Name: Tuned, Title: "v0.7.0, tuned", Theirs: true, Rejoin: true, Settings: []string{"DeadNodeReclaimTime=1s", "SuspicionMult=10"}}
 
 // Variants returns the standard variants.

@@ -41,9 +41,10 @@ var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This libra
 var sections = []section{
 	{
 		title: "Real faults",
-		text: "Each figure is one run with 24 processes, each in its own network namespace. The faults " +
-			"hit the same nodes in all clusters. *Rejoining* is an untuned v0.7.0 that joins three seeds " +
-			"every 30 s, at random offsets; the others join only at startup. False positives count " +
+		text: "Each figure is one run with 24 processes, each in its own network namespace, and can " +
+			"differ by many seconds in another run. The faults hit the same nodes in all clusters. " +
+			"*Rejoining* is a v0.7.0 that joins three seeds every 30 s, at random offsets; the others join " +
+			"only at startup. It lacks `DeadNodeReclaimTime`, so it rejects new addresses. False positives count " +
 			"once the member has been running and reachable for 2 s. The time to converge runs from " +
 			"the end of the fault, and its limit is 45 s.",
 		file: "kernel.txt",
