@@ -15,13 +15,15 @@ var worseLabels = map[string]string{
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: packet traffic per node, bytes/s",
 
-	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
-	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "The same with 9 of 10 machines",
+	"All machines but one fail, N=3: time to first detection":                                          "2 of 3 machines fail: time to first detection",
+	"All machines but one fail, N=3: time until the survivor has detected all failures":                "The same: time until the survivor has detected all",
+	"All machines but one fail, N=5: time until the survivor has detected all failures":                "The same with 4 of 5 machines",
+	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "The same with the Local preset",
+	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "The same with the Local preset and 9 of 10 machines",
 
-	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 others is held for 16 s at a time: bytes/s per survivor",
-
-	// search.txt
-	"seed 1798560825, compared with v0.7.0: false positives": "Rolling restart of 6 ckit nodes in pairs, with probing disabled: false positives per run",
+	"Plain UDP: half of the hosts vanish while a round trip takes 1.2 probe intervals, N=40: time until the healthy nodes have removed them all":                      "20 of 40 hosts vanish, round trips of 1.2 s: time to remove all",
+	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "The same with traffic held for up to 1.2 s instead",
+	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s":   "20 of 40 hosts have vanished, and the traffic of 5 others is held for 16 s at a time: bytes/s per survivor",
 
 	// profiles.txt
 	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: *unsent packets* per run, which the transport drops or cannot deliver",
