@@ -119,8 +119,7 @@ var sections = []section{
 		text: "The search checks [the guarantees](guarantees.md) in random plans, each of which " +
 			"combines a simulated cluster of 2 to 64 nodes, a network, an application and a few " +
 			"faults. It also runs each plan with v0.7.0 and with a baseline commit, and counts a " +
-			"result that is several times worse, unless it is a known cost. Each check should be " +
-			"able to fail in 10% of the plans; below 5%, the search fails.",
+			"result that is several times worse, unless it is a known cost.",
 		file:  "search.txt",
 		table: 1,
 		columns: []column{
@@ -237,8 +236,7 @@ var sections = []section{
 			{"128 nodes, 50 broadcasts/s from one node: broadcasts that reach all nodes within 3 s", `^50 user broadcasts.*within 3 s`},
 			{"32 of 128 nodes crash simultaneously: broadcast deliveries missed in the next 8 s, per million", `^20 user broadcasts.*after a quarter`},
 			{"48 of 512 nodes each miss a membership update: time until it is repaired, 99th percentile", `^48 nodes each miss .*, N=512 .*99th`},
-			{"128 idle nodes: heap per node for each member", `^Idle cluster, N=128`},
-			{"The same with 500 nodes", `^Idle cluster, N=500`},
+			{"500 idle nodes: heap per node for each member", `^Idle cluster, N=500`},
 			{"Push/pull of 10,000 members: traffic in both directions", `^Push/pull between`},
 			{"`ZoneSelection` with three zones of 32 nodes and 20 broadcasts/s: cross-zone traffic, relative to none", `^ZoneSelection.*cross-zone`},
 			{"The same: broadcast latency, 99th percentile, relative to none", `^ZoneSelection.*99th`},

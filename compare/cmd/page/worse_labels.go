@@ -26,6 +26,8 @@ var worseLabels = map[string]string{
 	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s":   "20 of 40 hosts have vanished, and the traffic of 5 others is held for 16 s at a time: bytes/s per survivor",
 
 	// profiles.txt
+	"serf/aged/busy: detection, s":     "Aged Serf cluster with briefly held traffic: seconds to detect a crash",
+	"dskit/aged/busy: detection, s":    "Aged dskit cluster with briefly held traffic: seconds to detect a crash",
 	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: *unsent packets* per run, which the transport drops or cannot deliver",
 	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held half of the time: unsent packets",
 	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
@@ -38,6 +40,9 @@ var worseLabels = map[string]string{
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
+
+	// data.txt
+	"Repair after a node missed a write in a 2 s outage: median": "`Reconcile` against one run without it: repair of a missed write",
 
 	// performance.txt
 	"`SendReliable` of 1 MiB: plain, custom transport":              "`SendReliable` of 1 MiB without compression, on a transport that discards it: CPU time",
@@ -68,5 +73,6 @@ var worseLabels = map[string]string{
 // repeatedResults maps the recorded label of a result to the label of an earlier result of the same
 // experiment. If both are worse, the page shows only the earlier one.
 var repeatedResults = map[string]string{
+	"Repair after a node missed a write in a 2 s outage: worst run":                          "Repair after a node missed a write in a 2 s outage: median",
 	"This library, SuspicionMult 4, ProbeInterval 1s: idle packet traffic per node, bytes/s": "Idle cluster, N=128: packet traffic per node, bytes/s",
 }
