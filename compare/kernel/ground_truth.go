@@ -15,6 +15,20 @@ import (
 // counts as a false positive. An earlier report may stem from a previous, real failure.
 const gracePeriod = 2 * time.Second
 
+// shortPartition is the duration below which a partition can end before each side suspects all
+// nodes of the other side. A dead message from an unsuspected node can then cross over, and briefly
+// remove a member on its own side. See "Trusted accusers" in docs/reference/protocol.md.
+const shortPartition = 15 * time.Second
+
+// A FalsePositive is a node's report that a running and reachable peer has died.
+type FalsePositive struct {
+	At                time.Time
+	Observer, Subject int
+	// Excused is true within gracePeriod of the end of a short partition. The report is counted,
+	// but does not miss a goal.
+	Excused bool
+}
+
 // groundTruth records the true state of a cluster and compares the nodes' events with it.
 type groundTruth struct {
 	mu    sync.Mutex
@@ -22,11 +36,13 @@ type groundTruth struct {
 	// reachableSince holds, for each pair of nodes, the time since which they have been able to
 	// reach each other by any path.
 	reachableSince [][]time.Time
+	// shortPartitionEndsAt is the end of the latest short partition, which may be in the future.
+	shortPartitionEndsAt time.Time
 
 	// deathReports maps a node's name to the observers that have reported it gone since the last
 	// call of takeDeathReports.
 	deathReports   map[string]map[int]bool
-	falsePositives int
+	falsePositives []FalsePositive
 	detectionTimes []time.Duration // time from each kill to the first report of the death
 	convergedAt    time.Time       // when all views became correct; zero while any is wrong
 }
@@ -60,6 +76,15 @@ func (a *groundTruth) setReachable(can func(i, j int) bool) {
 				row[j] = time.Now()
 			}
 		}
+	}
+}
+
+// recordPartition records that a partition begins now and lasts for d.
+func (a *groundTruth) recordPartition(d time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if d < shortPartition {
+		a.shortPartitionEndsAt = time.Now().Add(d)
 	}
 }
 
@@ -118,7 +143,11 @@ func (a *groundTruth) countDeath(observer, subject int, address string) {
 	}
 	// A report about a former address is correct, because the process there did die.
 	if address == s.address && isPastGracePeriod(s.runningSince) && isPastGracePeriod(a.reachableSince[observer][subject]) {
-		a.falsePositives++
+		sinceHealing := time.Since(a.shortPartitionEndsAt)
+		a.falsePositives = append(a.falsePositives, FalsePositive{
+			At: time.Now(), Observer: observer, Subject: subject,
+			Excused: sinceHealing >= 0 && sinceHealing <= gracePeriod,
+		})
 	}
 }
 
@@ -163,9 +192,8 @@ func (a *groundTruth) convergedSince() time.Time {
 	return a.convergedAt
 }
 
-// detectionStats returns the number of false positives, and the time from each kill to its first
-// report.
-func (a *groundTruth) detectionStats() (falsePositives int, detectionTimes []time.Duration) {
+// detectionStats returns the false positives, and the time from each kill to its first report.
+func (a *groundTruth) detectionStats() (falsePositives []FalsePositive, detectionTimes []time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.falsePositives, a.detectionTimes

@@ -28,7 +28,7 @@ func TestKilledProcessIsDetected(t *testing.T) {
 		outcome := results[0].outcomes[v]
 		require.NoError(t, outcome.Err)
 		require.False(t, outcome.TimedOut)
-		require.Zero(t, outcome.FalsePositives)
+		require.Empty(t, outcome.FalsePositives)
 		require.Len(t, outcome.DetectionTimes, 1)
 		require.NotZero(t, outcome.After)
 	}

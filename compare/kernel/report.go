@@ -21,7 +21,7 @@ func (r Result) String() string {
 		if o := r.outcomes[v]; o.Err != nil {
 			line += fmt.Sprintf(" %s: %v;", v.title, o.Err)
 		} else {
-			line += fmt.Sprintf(" %s: %d false positives, converged after %s;", v.title, o.FalsePositives, o.formatConvergence())
+			line += fmt.Sprintf(" %s: %d false positives, converged after %s;", v.title, len(o.FalsePositives), o.formatConvergence())
 		}
 	}
 	return line + fmt.Sprintf(" timers up to %d ms late", r.maxTimerDelay().Milliseconds())
@@ -60,7 +60,11 @@ func (r Result) MissedGoals() []string {
 			misses = append(misses, fmt.Sprintf(format, args...))
 		}
 	}
-	miss(o.FalsePositives > 0, "%d false positives", o.FalsePositives)
+	if i := slices.IndexFunc(o.FalsePositives, func(p FalsePositive) bool { return !p.Excused }); i >= 0 {
+		first := o.FalsePositives[i]
+		misses = append(misses, fmt.Sprintf("%d false positives; at %s, %s reported %s",
+			len(o.FalsePositives), first.At.Format(time.TimeOnly), nodeName(first.Observer), nodeName(first.Subject)))
+	}
 	miss(o.TimedOut, "the cluster did not converge")
 	miss(o.ConvergenceTime > maxConvergenceTime, "convergence took %.1f s", o.ConvergenceTime.Seconds())
 	miss(o.After.Goroutines > o.Before.Goroutines+maxCountGrowth, "goroutines grew from %d to %d", o.Before.Goroutines, o.After.Goroutines)
@@ -123,7 +127,7 @@ func faultTable(results []Result) string {
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.0f s", d.Seconds()) }
 
-func (o *Outcome) formatFalsePositives() string { return fmt.Sprint(o.FalsePositives) }
+func (o *Outcome) formatFalsePositives() string { return fmt.Sprint(len(o.FalsePositives)) }
 
 func (o *Outcome) formatConvergence() string {
 	if o.TimedOut {
@@ -191,14 +195,15 @@ func usageTable(results []Result) string {
 const goals = `
 ## Goals
 
-There are no false positives, the cluster converges within %.0f seconds of the last fault, and no
-process leaks memory, goroutines or files.
+There are no false positives, except in the %.0f seconds after a partition that lasted less than %.0f
+seconds. The cluster converges within %.0f seconds of the last fault, and no process leaks memory,
+goroutines or files.
 
 `
 
 // writeMissedGoals lists the missed goals, and the faults that this machine cannot inject.
 func writeMissedGoals(page *strings.Builder, results []Result) {
-	fmt.Fprintf(page, goals, maxConvergenceTime.Seconds())
+	fmt.Fprintf(page, goals, gracePeriod.Seconds(), shortPartition.Seconds(), maxConvergenceTime.Seconds())
 	missed := false
 	for _, r := range results {
 		for _, miss := range r.MissedGoals() {

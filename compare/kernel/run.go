@@ -59,7 +59,7 @@ func (s *Schedule) variants() []variant {
 type Outcome struct {
 	Err error // an [UnsupportedError] means that the fault was skipped
 
-	FalsePositives  int
+	FalsePositives  []FalsePositive
 	DetectionTimes  []time.Duration // time from each kill to the first report of the death
 	ConvergenceTime time.Duration   // time from the last fault until all views stayed correct
 	TimedOut        bool            // whether convergence took longer than Options.Timeout
