@@ -3,6 +3,7 @@ package search
 // This file tests that checks fail if the record of a correct run is altered.
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -160,4 +161,21 @@ func TestAccuracyExcusesForgetOnlyUntilMerge(t *testing.T) {
 	}
 	require.Nil(t, verdictAfter(t, plan, checkAccuracy, reportAfterJoin(0)).Violation)
 	require.NotNil(t, verdictAfter(t, plan, checkAccuracy, reportAfterJoin(30*time.Second)).Violation)
+}
+
+// Without reconnecting, a report is excused only right after a fault that has outlasted a tombstone.
+func TestAccuracyExcusesReturnOnlyOfUnknownNode(t *testing.T) {
+	isExcused := func(setup, duration string, sinceReturn time.Duration) bool {
+		plan := fmt.Sprintf("Nodes=4 %s; partition For=%s Node=3 Count=1; wait For=120s", setup, duration)
+		return verdictAfter(t, plan, checkAccuracy, func(s *simulation) {
+			isPartition := func(f *fault) bool { return f.class == disturbance }
+			partition := s.history.faults[slices.IndexFunc(s.history.faults, isPartition)]
+			addReport(s, s.processes[1], partition.to+sinceReturn)
+		}).Violation == nil
+	}
+	require.True(t, isExcused("Host=serf", "70s", time.Second))
+	require.False(t, isExcused("Host=serf", "70s", -time.Second), "during the fault")
+	require.False(t, isExcused("Host=serf", "70s", 5*time.Second), "later")
+	require.False(t, isExcused("Host=serf", "50s", time.Second), "the tombstone still exists")
+	require.False(t, isExcused("", "70s", time.Second), "with reconnecting")
 }
