@@ -258,13 +258,11 @@ func TestAccusationFromIsolatedNodeCountsOnceItsTombstoneHasExpired(t *testing.T
 			c.network.Heal()
 			time.Sleep(5 * time.Second)
 			removals = deathsWithin(localNodeNames(members), recorders)
-			waitUntil(t, 2*time.Minute, "the members list each other", func() bool {
-				return !slices.ContainsFunc(members, func(m *memberlist.Memberlist) bool { return m.NumMembers() < len(members) })
-			})
+			for _, removal := range removals {
+				require.Equal(t, "n1", removal.By)
+			}
+			waitUntil(t, 2*time.Minute, "the members list each other", func() bool { return allSeeAllAlive(members) })
 		})
-	}
-	for _, removal := range removals {
-		require.Equal(t, "n1", removal.By)
 	}
 }
 

@@ -221,8 +221,9 @@ func checkHealing(t *testing.T, size int, duration time.Duration) {
 }
 
 // This test reproduces a stated limit. A partition can end before one side suspects all nodes of
-// the other. A dead message from an unsuspected node then crosses over, and removes a member on its
-// own side until the member has refuted it.
+// the other. A dead message from an unsuspected node then crosses over, and makes the receiving
+// side remove one of its own members until that member refutes it. About 7% of the attempts show
+// this.
 func TestAccusationAfterShortPartitionRemovesMemberUntilRefuted(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes, recorders := c.growRecorded(8)

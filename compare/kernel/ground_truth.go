@@ -16,8 +16,9 @@ import (
 const gracePeriod = 2 * time.Second
 
 // shortPartition is the duration below which a partition can end before each side suspects all
-// nodes of the other side. A dead message from an unsuspected node can then cross over, and briefly
-// remove a member on its own side. See "Trusted accusers" in docs/reference/protocol.md.
+// nodes of the other side. A dead message from an unsuspected node can then cross over, and make the
+// receiving side briefly remove one of its own members. See "Trusted accusers" in
+// docs/reference/protocol.md.
 const shortPartition = 15 * time.Second
 
 // A FalsePositive is a node's report that a running and reachable peer has died.

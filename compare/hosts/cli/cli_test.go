@@ -155,8 +155,11 @@ func checkSplit(t *testing.T, c *cluster) {
 		return
 	}
 
-	// Dials to the other side block dskit's writers, so node 0 can declare its own neighbor dead too.
-	r := c.awaitReport("at most half of the cluster", func(r report) bool { return r.Members <= 2 && len(r.Findings) == 0 })
+	r := c.awaitReport("half of the cluster", func(r report) bool {
+		// Dials to the other side block dskit's writers, so node 0 can declare its neighbor dead too.
+		hasLostNeighbor := c.transport == "dskit" && r.Members == 1
+		return (r.Members == 2 || hasLostNeighbor) && len(r.Findings) == 0
+	})
 	require.True(t, r.hasNote("may omit members that crashed or were partitioned"))
 	out, status := c.run("doctor", c.addr(0), c.addr(2)) // as the note advises
 	require.Equal(t, 1, status, out)

@@ -165,17 +165,18 @@ func TestAccuracyExcusesForgetOnlyUntilMerge(t *testing.T) {
 
 // Without reconnecting, a report is excused only right after a fault that has outlasted a tombstone.
 func TestAccuracyExcusesReturnOnlyOfUnknownNode(t *testing.T) {
-	isExcused := func(setup, duration string, sinceReturn time.Duration) bool {
-		plan := fmt.Sprintf("Nodes=4 %s; partition For=%s Node=3 Count=1; wait For=120s", setup, duration)
+	isExcused := func(setup, step string, sinceEnd time.Duration) bool {
+		plan := fmt.Sprintf("Nodes=4 %s; %s Node=3 Count=1; wait For=120s", setup, step)
 		return verdictAfter(t, plan, checkAccuracy, func(s *simulation) {
-			isPartition := func(f *fault) bool { return f.class == disturbance }
-			partition := s.history.faults[slices.IndexFunc(s.history.faults, isPartition)]
-			addReport(s, s.processes[1], partition.to+sinceReturn)
+			isStep := func(f *fault) bool { return f.class != absence }
+			stepFault := s.history.faults[slices.IndexFunc(s.history.faults, isStep)]
+			addReport(s, s.processes[1], stepFault.to+sinceEnd)
 		}).Violation == nil
 	}
-	require.True(t, isExcused("Host=serf", "70s", time.Second))
-	require.False(t, isExcused("Host=serf", "70s", -time.Second), "during the fault")
-	require.False(t, isExcused("Host=serf", "70s", 5*time.Second), "later")
-	require.False(t, isExcused("Host=serf", "50s", time.Second), "the tombstone still exists")
-	require.False(t, isExcused("", "70s", time.Second), "with reconnecting")
+	require.True(t, isExcused("Host=serf", "partition For=80s", time.Second))
+	require.False(t, isExcused("Host=serf", "partition For=80s", -time.Second), "during the fault")
+	require.False(t, isExcused("Host=serf", "partition For=80s", 5*time.Second), "later")
+	require.False(t, isExcused("Host=serf", "partition For=62s", time.Second), "the tombstone still exists")
+	require.False(t, isExcused("Host=serf", "block-packets For=80s", time.Second), "no node was dead")
+	require.False(t, isExcused("", "partition For=80s", time.Second), "with reconnecting")
 }
