@@ -435,8 +435,11 @@ func (f *floodedNode) receiveStream(from net.IP, sent []byte) {
 
 // Once a flood is over and its nodes have been forgotten, a node is as small as it was before. No
 // data structure keeps its peak capacity.
+//
+// The test needs so much CPU time with the race detector that it does not run in parallel. On a
+// busy machine, its share among hundreds of tests would not satisfy the watchdog.
 func TestMemoryShrinksAfterFlood(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
 		f := newFloodedNode(t)
 		time.Sleep(time.Minute)
 		synctest.Wait()
