@@ -436,8 +436,8 @@ func (f *floodedNode) receiveStream(from net.IP, sent []byte) {
 // Once a flood is over and its nodes have been forgotten, a node is as small as it was before. No
 // data structure keeps its peak capacity.
 //
-// The test needs so much CPU time with the race detector that it does not run in parallel. On a
-// busy machine, its share among hundreds of tests would not satisfy the watchdog.
+// The test runs serially, because it needs much CPU time with the race detector. In parallel with
+// the other tests on a busy machine, it can exceed the time limit of runBubble.
 func TestMemoryShrinksAfterFlood(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		f := newFloodedNode(t)

@@ -243,7 +243,7 @@ func TestAccusationsFromIsolatedNodeAreHarmless(t *testing.T) {
 func TestAccusationFromIsolatedNodeCountsOnceItsTombstoneHasExpired(t *testing.T) {
 	t.Parallel()
 	var removals []memberlist.Change
-	for attempt := 0; len(removals) == 0; attempt++ { // the gossip misses the members in 1% of the runs
+	for attempt := 0; len(removals) == 0; attempt++ { // about 1% of the attempts remove no member
 		require.Less(t, attempt, 5, "the limit no longer exists; remove it from guarantees.md")
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			const size = 16
