@@ -16,7 +16,19 @@ import (
 // slowJoin is a node that has one peer and joins a further node, the seed, over a slow link.
 type slowJoin struct {
 	joiner, peer, seed *Memberlist
-	hasNewMeta         atomic.Bool
+	meta               atomic.Pointer[[]byte] // the joiner's metadata
+}
+
+func (j *slowJoin) setMeta(text string) {
+	meta := []byte(text)
+	j.meta.Store(&meta)
+}
+
+func (j *slowJoin) leave() error { return j.joiner.Leave(5 * time.Second) }
+
+func (j *slowJoin) update() error {
+	j.setMeta("new")
+	return j.joiner.UpdateNode(5 * time.Second)
 }
 
 // overlapSlowJoin runs a Join in which each push/pull takes 8 s, and calls change a second into the
@@ -32,10 +44,11 @@ func overlapSlowJoin(
 		cfg.PushPullInterval = pushPullInterval
 	}
 	j := new(slowJoin)
+	j.setMeta("old")
 	state := make([]byte, 100e3)
 	var numPushPulls atomic.Int32
 	delegate := &hookDelegate{
-		meta: func() []byte { return fmt.Append(nil, j.hasNewMeta.Load()) },
+		meta: func() []byte { return *j.meta.Load() },
 		local: func(join bool) []byte {
 			if !join {
 				return nil
@@ -72,10 +85,12 @@ func overlapSlowJoin(
 	return j
 }
 
-// isOutdatedOn reports whether m lists the joiner as it was before the change.
-func (j *slowJoin) isOutdatedOn(m *Memberlist) bool {
-	n := m.Member("joiner")
-	return n != nil && string(n.Meta) == "false"
+// joinerMetaOn returns the metadata with which m lists the joiner, or "" if m does not list it.
+func joinerMetaOn(m *Memberlist) string {
+	if n := m.Member("joiner"); n != nil {
+		return string(n.Meta)
+	}
+	return ""
 }
 
 // This test reproduces a stated limit. A push/pull carries the member list from when it began, and
@@ -83,32 +98,28 @@ func (j *slowJoin) isOutdatedOn(m *Memberlist) bool {
 // exchange then brings the change to the seed.
 func TestJoinOverlappingChangeReachesSeedOnlyThroughAntiEntropy(t *testing.T) {
 	t.Parallel()
-	interval := DefaultLANConfig().PushPullInterval
-	for name, change := range map[string]func(*slowJoin) error{
-		"Leave": func(j *slowJoin) error { return j.joiner.Leave(5 * time.Second) },
-		"UpdateNode": func(j *slowJoin) error {
-			j.hasNewMeta.Store(true)
-			return j.joiner.UpdateNode(5 * time.Second)
-		},
+	for name, run := range map[string]struct {
+		change   func(*slowJoin) error
+		wantMeta string
+	}{
+		"Leave":      {(*slowJoin).leave, ""},
+		"UpdateNode": {(*slowJoin).update, "new"},
 	} {
 		for _, afterPartition := range []bool{false, true} {
-			run := func(t *testing.T, pushPullInterval time.Duration) *slowJoin {
-				j := overlapSlowJoin(t, pushPullInterval, afterPartition, change)
-				time.Sleep(2 * interval)
-				require.False(t, j.isOutdatedOn(j.peer))
-				require.NotNil(t, j.seed.Member("peer"), "the clusters have merged")
-				return j
-			}
 			t.Run(fmt.Sprintf("%s/afterPartition=%t", name, afterPartition), func(t *testing.T) {
 				runBubble(t, func(t *testing.T) {
-					j := run(t, interval)
-					require.False(t, j.isOutdatedOn(j.seed))
+					j := overlapSlowJoin(t, DefaultLANConfig().PushPullInterval, afterPartition, run.change)
+					waitUntil(t, 10*time.Second, "the seed has merged and sees the change", func() bool {
+						return j.seed.Member("peer") != nil && joinerMetaOn(j.seed) == run.wantMeta
+					})
 				})
 				runBubble(t, func(t *testing.T) {
-					j := run(t, 0)
-					require.True(t, j.isOutdatedOn(j.seed), "the limit no longer exists; remove it from guarantees.md")
+					j := overlapSlowJoin(t, 0, afterPartition, run.change)
+					time.Sleep(time.Minute)
+					require.Equal(t, run.wantMeta, joinerMetaOn(j.peer))
+					require.Equal(t, "old", joinerMetaOn(j.seed), "the limit no longer exists; remove it from guarantees.md")
 					require.NoError(t, j.joiner.Shutdown())
-					waitUntil(t, time.Minute, "the seed detects the shutdown", func() bool { return !j.isOutdatedOn(j.seed) })
+					waitUntil(t, time.Minute, "the seed detects the shutdown", func() bool { return joinerMetaOn(j.seed) == "" })
 				})
 			})
 		}
