@@ -42,8 +42,10 @@ func TestMain(m *testing.M) {
 	}
 	if flag.Lookup("test.bench").Value.String() == "" {
 		debug.SetGCPercent(400) // the tests produce a lot of garbage but retain little
-		if cores := strconv.Itoa(runtime.GOMAXPROCS(0)); flag.Lookup("test.parallel").Value.String() == cores {
-			// Some tests wait in real time, so run more of them than there are CPUs.
+		// Some tests wait in real time, so run more of them than there are CPUs. The same flag sets the
+		// number of fuzz workers, which must not starve, because an input may take only ten seconds.
+		cores := strconv.Itoa(runtime.GOMAXPROCS(0))
+		if flag.Lookup("test.parallel").Value.String() == cores && !isFuzzing() {
 			_ = flag.Set("test.parallel", strconv.Itoa(4*runtime.GOMAXPROCS(0)))
 		}
 	}
@@ -166,11 +168,13 @@ var thorough = flag.Bool("thorough", false, "run random scenarios many times, to
 // uses. The result is normally few. It is many with -thorough, which "make stress" sets, and while
 // fuzzing, where it gives the fuzzer a larger seed corpus.
 func numRuns(few, many int) int {
-	if *thorough || flag.Lookup("test.fuzz").Value.String() != "" {
+	if *thorough || isFuzzing() {
 		return many
 	}
 	return few
 }
+
+func isFuzzing() bool { return flag.Lookup("test.fuzz").Value.String() != "" }
 
 // requireLen fails the test unless list has n elements. Unlike require.Len, it prints only the
 // beginning of a long list.
