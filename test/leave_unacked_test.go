@@ -348,3 +348,30 @@ func TestHandedOverIsFalseIfBroadcastsNeverRunEmpty(t *testing.T) {
 		require.False(t, m.HandedOver())
 	})
 }
+
+// This test reproduces a stated limit. One peer has just left, and the only other recipient is in a
+// brief outage. Leave cannot allow that member four round trips if it has never measured one.
+func TestLeaveAtTimeoutPresumesMemberWithoutRTTGone(t *testing.T) {
+	for _, hasRTT := range []bool{false, true} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			c.network.SetLatency(150*time.Millisecond, 0)
+			c.grow(2, withState)
+			nodes := c.grow(1) // n3 confirms the leave, but does not take data
+			m := c.addNode("m", withState, func(cfg *memberlist.Config) { cfg.ProbeInterval = 10 * time.Second })
+			joinNode(t, m, nodes[2])
+			if hasRTT {
+				waitUntil(t, 2*time.Minute, "n1 has been probed", func() bool { return statusOf(m, "n1").RTT > 0 })
+			}
+			c.network.Partition([]string{"n1"})
+			require.NoError(t, nodes[1].Close())
+
+			err := m.Leave(time.Second)
+			require.False(t, m.HandedOver())
+			if hasRTT {
+				require.ErrorIs(t, err, memberlist.ErrTimeout)
+			} else {
+				require.NoError(t, err, "the limit no longer exists; remove it from protocol.md")
+			}
+		})
+	}
+}

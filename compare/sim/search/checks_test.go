@@ -90,6 +90,34 @@ func TestClusterStopBoundGrowsOnlyWithStaleRTT(t *testing.T) {
 	}
 }
 
+// The last two nodes leave one after the other, and the first of them loses its last write.
+func TestLeaveMayLoseDataInMassLeaveOnlyWithoutRTTAndTime(t *testing.T) {
+	const plan = "Nodes=3 RoundTrip=100ms LastWrites=1 LostHosts=1 StopSpread=60s"
+	for _, test := range []struct {
+		rtt, timeout time.Duration
+		isExcused    bool
+	}{
+		{0, 300 * time.Millisecond, true},
+		{0, time.Second, false},
+		{100 * time.Millisecond, 300 * time.Millisecond, false},
+	} {
+		verdict := verdictAfter(t, plan, checkLeaveBroadcasts, func(s *simulation) {
+			leave := s.callsOf(callClusterStop)[0]
+			leave.timeout = test.timeout
+			for i := range leave.records {
+				leave.records[i].RTT = test.rtt
+			}
+			for _, p := range s.processes {
+				if p.App.exit == exitVanish {
+					p.App.stoppedAt = leave.from // it counts as leaving concurrently
+				}
+				delete(p.App.replica.held, leave.lastWrites[0].key)
+			}
+		})
+		require.Equal(t, test.isExcused, verdict.Violation == nil, "%+v", test)
+	}
+}
+
 func TestBroadcastMustArriveOverSlowTransport(t *testing.T) {
 	const plan = "Nodes=3 Host=ckit RoundTrip=150ms WriteInterval=500ms"
 	require.Nil(t, verdictAfter(t, plan, checkBroadcastSent, func(*simulation) {}).Violation)
