@@ -375,3 +375,34 @@ func TestLeaveAtTimeoutPresumesMemberWithoutRTTGone(t *testing.T) {
 		})
 	}
 }
+
+// This test reproduces a stated limit. The handover waits a second for the first result of
+// GetBroadcasts, but its call has to wait for the three calls of a gossip round that has just begun.
+func TestLeaveAbandonsBacklogOfSlowDelegateDuringGossipRound(t *testing.T) {
+	for delay, isAbandoned := range map[time.Duration]bool{150 * time.Millisecond: false, 300 * time.Millisecond: true} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var received messageSet
+			var lines logBuffer
+			c.grow(4, received.record)
+			pending := make(chan []byte, 10)
+			m := c.grow(1, lines.logTo, getBroadcastsOption(func(int, int) [][]byte {
+				select {
+				case msg := <-pending:
+					time.Sleep(delay)
+					return [][]byte{msg}
+				default:
+					return nil
+				}
+			}))[4]
+			msgs := queueNumbered(func(msg []byte) { pending <- msg }, cap(pending), 1000)
+			waitUntil(t, 5*time.Second, "a gossip round begins", func() bool { return len(pending) < len(msgs) })
+
+			require.NoError(t, m.Leave(time.Minute))
+			require.NoError(t, m.Shutdown())
+			time.Sleep(time.Second)
+			require.Equal(t, isAbandoned, received.numMissing(msgs) > 0, "delay %v", delay)
+			require.Equal(t, isAbandoned, !m.HandedOver())
+			require.Equal(t, isAbandoned, len(lines.containing("GetBroadcasts has not run empty")) == 1)
+		})
+	}
+}
