@@ -357,7 +357,8 @@ func TestLeaveAtTimeoutPresumesMemberWithoutRTTGone(t *testing.T) {
 			c.network.SetLatency(150*time.Millisecond, 0)
 			c.grow(2, withState)
 			nodes := c.grow(1) // n3 confirms the leave, but does not take data
-			m := c.addNode("m", withState, func(cfg *memberlist.Config) { cfg.ProbeInterval = 10 * time.Second })
+			var lines logBuffer
+			m := c.addNode("m", withState, lines.logTo, func(cfg *memberlist.Config) { cfg.ProbeInterval = 10 * time.Second })
 			joinNode(t, m, nodes[2])
 			if hasRTT {
 				waitUntil(t, 2*time.Minute, "n1 has been probed", func() bool { return statusOf(m, "n1").RTT > 0 })
@@ -365,19 +366,21 @@ func TestLeaveAtTimeoutPresumesMemberWithoutRTTGone(t *testing.T) {
 			c.network.Partition([]string{"n1"})
 			require.NoError(t, nodes[1].Close())
 
+			require.Equal(t, hasRTT, statusOf(m, "n1").RTT > 0)
 			err := m.Leave(time.Second)
 			require.False(t, m.HandedOver())
 			if hasRTT {
 				require.ErrorIs(t, err, memberlist.ErrTimeout)
 			} else {
 				require.NoError(t, err, "the limit no longer exists; remove it from protocol.md")
+				require.Len(t, lines.containing(unackedWarning), 1)
 			}
 		})
 	}
 }
 
 // This test reproduces a stated limit. The handover waits a second for the first result of
-// GetBroadcasts, but its call has to wait for the three calls of a gossip round that has just begun.
+// GetBroadcasts, but the three calls of a gossip round that has just begun come first.
 func TestLeaveAbandonsBacklogOfSlowDelegateDuringGossipRound(t *testing.T) {
 	for delay, isAbandoned := range map[time.Duration]bool{150 * time.Millisecond: false, 300 * time.Millisecond: true} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {

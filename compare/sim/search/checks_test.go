@@ -90,31 +90,58 @@ func TestClusterStopBoundGrowsOnlyWithStaleRTT(t *testing.T) {
 	}
 }
 
-// The last two nodes leave one after the other, and the first of them loses its last write.
-func TestLeaveMayLoseDataInMassLeaveOnlyWithoutRTTAndTime(t *testing.T) {
-	const plan = "Nodes=3 RoundTrip=100ms LastWrites=1 LostHosts=1 StopSpread=60s"
-	for _, test := range []struct {
-		rtt, timeout time.Duration
-		isExcused    bool
-	}{
-		{0, 300 * time.Millisecond, true},
-		{0, time.Second, false},
-		{100 * time.Millisecond, 300 * time.Millisecond, false},
+// leaveOutcome is how a call to Leave ends that has lost the caller's last write.
+type leaveOutcome struct {
+	rtt, timeout, took time.Duration // rtt is what the caller has measured
+	isHandedOver       bool
+}
+
+// isLossExcused reports whether the check of the broadcasts accepts an outcome for the first call to
+// Leave in a cluster that stops. Vanished hosts count as leaving concurrently.
+func isLossExcused(t *testing.T, setup string, outcome leaveOutcome) bool {
+	plan := "Nodes=3 LastWrites=1 StopSpread=60s " + setup
+	return verdictAfter(t, plan, checkLeaveBroadcasts, func(s *simulation) {
+		leave := s.callsOf(callClusterStop)[0]
+		leave.timeout = outcome.timeout
+		leave.to = leave.from + outcome.took
+		leave.isHandedOver = outcome.isHandedOver
+		for i := range leave.records {
+			leave.records[i].RTT = outcome.rtt
+		}
+		for _, p := range s.processes {
+			if p.App.exit == exitVanish {
+				p.App.stoppedAt = leave.from
+			}
+			delete(p.App.replica.held, leave.lastWrites[0].key)
+		}
+	}).Violation == nil
+}
+
+func TestLeaveExcusesUnmeasuredMemberOnlyAtShortTimeoutOfMassLeave(t *testing.T) {
+	const massLeave = "RoundTrip=100ms LostHosts=1"
+	const short = 300 * time.Millisecond
+	require.True(t, isLossExcused(t, massLeave, leaveOutcome{timeout: short, took: short}))
+	require.False(t, isLossExcused(t, "RoundTrip=100ms", leaveOutcome{timeout: short, took: short}), "both peers stay")
+	for name, outcome := range map[string]leaveOutcome{
+		"long timeout": {timeout: time.Second, took: time.Second},
+		"early return": {timeout: short, took: short / 2},
+		"measured":     {timeout: short, took: short, rtt: 100 * time.Millisecond},
+		"handed over":  {timeout: short, took: short, isHandedOver: true},
 	} {
-		verdict := verdictAfter(t, plan, checkLeaveBroadcasts, func(s *simulation) {
-			leave := s.callsOf(callClusterStop)[0]
-			leave.timeout = test.timeout
-			for i := range leave.records {
-				leave.records[i].RTT = test.rtt
-			}
-			for _, p := range s.processes {
-				if p.App.exit == exitVanish {
-					p.App.stoppedAt = leave.from // it counts as leaving concurrently
-				}
-				delete(p.App.replica.held, leave.lastWrites[0].key)
-			}
-		})
-		require.Equal(t, test.isExcused, verdict.Violation == nil, "%+v", test)
+		require.False(t, isLossExcused(t, massLeave, outcome), name)
+	}
+}
+
+func TestLeaveExcusesSlowDelegateOnlyAfterWaiting(t *testing.T) {
+	const setup = "GetBroadcastsDelay=20ms"
+	const short = 100 * time.Millisecond
+	require.True(t, isLossExcused(t, setup, leaveOutcome{timeout: short, took: short / 2}))
+	for name, outcome := range map[string]leaveOutcome{
+		"long timeout": {timeout: time.Second, took: time.Second},
+		"early return": {timeout: short, took: short / 4},
+		"handed over":  {timeout: short, took: short / 2, isHandedOver: true},
+	} {
+		require.False(t, isLossExcused(t, setup, outcome), name)
 	}
 }
 
