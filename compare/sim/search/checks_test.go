@@ -90,7 +90,7 @@ func TestClusterStopBoundGrowsOnlyWithStaleRTT(t *testing.T) {
 	}
 }
 
-// leaveOutcome is how a call to Leave ends that has lost the caller's last write.
+// leaveOutcome describes a call to Leave in which the caller's last write is lost.
 type leaveOutcome struct {
 	rtt, timeout, took time.Duration // rtt is what the caller has measured
 	isHandedOver       bool
