@@ -556,8 +556,10 @@ func TestDetectionIsNotDelayedBySlowAckPayload(t *testing.T) {
 }
 
 // Real sockets cannot run in virtual time, so this test checks only that the crash is detected.
+//
+// The test runs serially, because CPU-bound tests in the same process can delay the acks of healthy
+// members for longer than its short probes allow.
 func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
-	t.Parallel()
 	var clusters [][]*Memberlist
 	for _, callback := range allCallbacks {
 		app := newSlowApplication(callback, forever)
