@@ -138,7 +138,10 @@ func noPushPull(config *memberlist.Config) { config.PushPullInterval = 0 }
 
 func TestGossipReplicatesChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 5, noPushPull)
+		c := startCluster(t, 5, func(config *memberlist.Config) {
+			noPushPull(config)
+			config.RetransmitMult = 12 // with the default, gossip occasionally misses a node
+		})
 		require.NoError(t, c.nodes[0].Set("k", "x"))
 		took := c.await(3*time.Second, map[string]string{"k": "x"})
 		require.NoError(t, c.nodes[3].Set("k", "y"))
