@@ -61,6 +61,26 @@ func TestBroadcasterCallbacksAreOptional(t *testing.T) {
 	})
 }
 
+// In a cluster of fewer than ten members, the transmit limit equals RetransmitMult.
+func TestBroadcasterUsesConfiguredRetransmitMult(t *testing.T) {
+	for _, mult := range []int{DefaultLANConfig().RetransmitMult, 7} {
+		t.Run(fmt.Sprint(mult), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				b := new(Broadcaster)
+				newTestCluster(t).addNode("n1", noPeriodicTasks, func(cfg *Config) {
+					cfg.Delegate = b
+					cfg.RetransmitMult = mult
+				})
+				require.NoError(t, b.Broadcast("k", []byte("hello")))
+				for i := range mult {
+					require.Len(t, b.GetBroadcasts(0, 1000), 1, "transmission %d of %d", i+1, mult)
+				}
+				require.Empty(t, b.GetBroadcasts(0, 1000), "after %d transmissions", mult)
+			})
+		})
+	}
+}
+
 func TestBroadcasterKeepsNewestMessagePerKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTextSet()
