@@ -66,8 +66,8 @@
 //
 // Every method of [Memberlist] may be called from any goroutine at any time, including after Leave
 // or Shutdown. Such a call may return an error, but it does not panic. A callback may call the
-// methods too, except that WaitSettled must not be called from MergeRemoteState, for which it
-// waits. [Delegate] has the rules for callbacks.
+// methods too, but must avoid a few calls, which docs/reference/callbacks.md in the repository
+// lists. [Delegate] has the rules for callbacks.
 //
 // A [Node] is an immutable snapshot: the library never changes one after handing it out.
 //
