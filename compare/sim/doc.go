@@ -53,6 +53,10 @@
 //     of v0.7.0 keep running, so the fault resembles a stopped process for this library only.
 //   - Unsent packets are packets that a transport dropped or failed to deliver.
 //
+// The experiment alone-serf of [Detector] runs under the Serf profile too. This library does not
+// reconnect there, but leaves that to a model of Serf's reconnect loop. The tuned variant rejoins
+// its seeds in addition to that loop.
+//
 // # Repeatability
 //
 // The seed determines the network and the faults. However, the libraries use their own random

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/internal/node/ours"
 	"github.com/memberlist/memberlist/compare/internal/node/theirs"
 	"github.com/memberlist/memberlist/compare/internal/report"
@@ -21,12 +22,13 @@ import (
 type Experiment struct {
 	Name        string
 	Title       string
-	Size, Spare int      // initial number of nodes, and maximum number added later
-	Preset      string   // applied to both libraries; "" means LAN
-	Settings    []string // applied to both libraries
-	Mixed       bool     // also run a cluster with half of the nodes on each library
-	OnlyOurs    bool     // v0.7.0 lacks the feature or takes too long
-	Unformed    bool     // Run forms the cluster itself
+	Size, Spare int              // initial number of nodes, and maximum number added later
+	Preset      string           // applied to both libraries; "" means LAN
+	Settings    []string         // applied to both libraries
+	Profile     *cluster.Profile // the host profile of every node; may be nil
+	Mixed       bool             // also run a cluster with half of the nodes on each library
+	OnlyOurs    bool             // v0.7.0 lacks the feature or takes too long
+	Unformed    bool             // Run forms the cluster itself
 	Run         func(*Run)
 	Rows        []Row
 }
@@ -96,7 +98,7 @@ type Outcome struct {
 // be nil. It calls deliver with the outcome before the bubble ends, because the bubble panics if
 // goroutines remain.
 func (j Job) Do(t *testing.T, e *Experiment, log io.Writer, deliver func(Outcome)) {
-	options := ClusterOptions{Size: e.Size, Spare: e.Spare, Seed: j.Seed, Log: log, Library: ours.Library{}, Preset: e.Preset, Settings: slices.Concat(e.Settings, j.Variant.Settings), Rejoin: j.Variant.Rejoin}
+	options := ClusterOptions{Size: e.Size, Spare: e.Spare, Seed: j.Seed, Log: log, Library: ours.Library{}, Preset: e.Preset, Profile: e.Profile, Settings: slices.Concat(e.Settings, j.Variant.Settings), Rejoin: j.Variant.Rejoin}
 	switch {
 	case j.Variant.Theirs:
 		options.Library = theirs.Library{}

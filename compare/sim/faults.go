@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/internal/report"
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
@@ -37,6 +38,9 @@ func Detector() []*Experiment {
 		{Name: "alone", Title: "One node is isolated for 120 s", Size: 64, Run: isolateOne(2 * time.Minute), Rows: []Row{
 			convergence, {Key: "false-deaths", Label: "false positives among the other nodes after the network heals"},
 		}},
+		{Name: "alone-serf", Title: "Serf: a random node is isolated for 60 to 120 s, 5 times", Size: 64, Profile: cluster.Serf, Mixed: true,
+			Run:  isolateUntilRemoved,
+			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at healthy nodes"}}},
 		{Name: "lossy", Title: "One node has 80% outbound packet loss for 180 s", Size: 100, Run: lossySender,
 			Rows: []Row{{Key: "views-changed", Label: "membership events per healthy node"}}},
 		{Name: "flip-flop", Title: "One node is isolated for 20 s and reconnected for 20 s, 5 times", Size: 128, Mixed: true, Run: flipFlop,
@@ -128,6 +132,25 @@ func isolateOne(d time.Duration) func(*Run) {
 		r.recordConvergence()
 		time.Sleep(time.Minute)
 		r.Values["false-deaths"] = r.Deaths(healed, rest, rest)
+	}
+}
+
+// isolateUntilRemoved isolates one random node after another, each for so long that its peers
+// remove it. An isolation ends at a random moment, at which the node may still be gossiping the
+// deaths that it has declared. Only the reports of the other nodes about each other count, because
+// an isolated node has to remove its peers eventually.
+func isolateUntilRemoved(r *Run) {
+	for range 5 {
+		one, rest := r.Pick(1)
+		start := r.Net.Now()
+		r.Isolate(one[0]).For(time.Minute + r.randomDuration(time.Minute))
+		if _, converged := r.Views.Await(10 * time.Minute); !converged {
+			// The next isolation would count the lasting disagreement as false positives.
+			r.Error = fmt.Sprintf("sim: the cluster did not converge: %d wrong entries", r.Views.Wrong())
+			return
+		}
+		time.Sleep(time.Minute) // until the remaining suspicions have ended
+		r.Values["fp"] += r.Deaths(start, rest, rest)
 	}
 }
 

@@ -149,11 +149,10 @@ func (c hostCase) history() string {
 func (c hostCase) fullName() string { return c.profile.Name + "/" + c.history() + "/" + c.name }
 
 func (c hostCase) experiment() *Experiment {
-	return &Experiment{Name: c.fullName(), Title: c.title, Size: c.size, Mixed: true, Unformed: true, Run: c.run}
+	return &Experiment{Name: c.fullName(), Title: c.title, Size: c.size, Profile: c.profile, Mixed: true, Unformed: true, Run: c.run}
 }
 
 func (c hostCase) run(r *Run) {
-	r.options.Profile = c.profile
 	r.Cluster = NewCluster(r.options)
 	defer r.Close()
 	if err := c.form(r); err != nil {
