@@ -15,7 +15,9 @@ import (
 
 // The states and messages of every released version must decode completely.
 func TestReleasedFormatsAreRead(t *testing.T) {
-	for _, version := range []string{"8fe12fc", "38488e6", "bb37cbd", "00e29814", "c86596fa", "e6e92339", "e705e3da", "070c3a03"} {
+	for _, version := range []string{
+		"8fe12fc", "38488e6", "bb37cbd", "00e29814", "c86596fa", "e6e92339", "e705e3da", "070c3a03", "beaa148f",
+	} {
 		t.Run(version, func(t *testing.T) { checkReleasedFormats(t, version) })
 	}
 }

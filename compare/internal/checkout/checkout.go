@@ -11,7 +11,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "070c3a03c1799cced0d03d51da436de8505dd6a4"
+const LatestRelease = "beaa148ff2aa474af5ff3541ad26df9a8607e2ea"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"
