@@ -1,6 +1,8 @@
 # Functions for the scripts that follow the documentation. Sourcing this file sets $repository and
-# creates the directory $work. On exit, it stops the script's background jobs and removes $work.
+# $module, and creates the directory $work. On exit, it stops the script's background jobs and
+# removes $work. The steps of a release use it, so it must work with the Bash 3.2 of macOS.
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+module=$(sed -n 's/^module //p' "$repository/go.mod")
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; chmod -R u+w "$work"; rm -rf "$work"' EXIT
 
@@ -13,19 +15,35 @@ fail() {
 	exit 1
 }
 
+# runnable_text PAGE prints a page without the code blocks whose only command is a go get of this
+# module. Such a block installs a release, so only .ci/rehearsal can run it, and the functions below
+# do not count it.
+runnable_text() {
+	awk -v module="$module" '
+		$0 == "```sh" {
+			getline first
+			getline second
+			split(first, words, /[ @]/)
+			if (second != "```" || words[2] != "get" || words[3] != module) print $0 "\n" first "\n" second
+			next
+		}
+		{print}
+	' "$repository/$1"
+}
+
 # block PAGE LANGUAGE [N] prints the Nth code block in that language, or all of them.
 block() {
-	awk -v fence='```'"$2" -v wanted="${3:-}" '
+	runnable_text "$1" | awk -v page="$1" -v fence='```'"$2" -v wanted="${3:-}" '
 		$0 == fence {n++; on = wanted == "" || n == wanted; next}
 		/^```$/ {on = 0}
 		on {print; found = 1}
-		END {if (!found) {print FILENAME " has no block " fence " " wanted >"/dev/stderr"; exit 1}}
-	' "$repository/$1"
+		END {if (!found) {print page " has no block " fence " " wanted >"/dev/stderr"; exit 1}}
+	'
 }
 
 # expect_blocks PAGE LANGUAGE COUNT fails if the page has gained a block that no script runs.
 expect_blocks() {
-	[ "$(grep -cx '```'"$2" "$repository/$1")" = "$3" ] || fail "$1 should have $3 $2 blocks; update $0"
+	[ "$(runnable_text "$1" | grep -cx '```'"$2")" = "$3" ] || fail "$1 should have $3 $2 blocks; update $0"
 }
 
 # await PATTERN FILE waits up to 30 s for a matching line.
@@ -40,31 +58,4 @@ await() {
 # before_create FILE copies a program from standard input, and inserts FILE before its Create call.
 before_create() {
 	awk -v lines="$1" '/memberlist\.Create\(/ {while ((getline line <lines) > 0) print line} {print}'
-}
-
-# start_nodes FILE runs the commands in FILE. Each "./hello -name X" runs in the background, reads
-# X.in if it exists, and writes X.out and X.err. Its process ID is stored in pid[X].
-declare -A pid
-start_nodes() {
-	local command name input
-	while read -r command; do
-		if [[ $command =~ ^\./hello\ -name\ ([a-z]+) ]]; then
-			name=${BASH_REMATCH[1]}
-			input=$name.in
-			[ -e "$input" ] || input=/dev/null
-			rm -f "$name.out"
-			(eval "exec $command") <"$input" >"$name.out" 2>"$name.err" &
-			pid[$name]=$!
-			await . "$name.out"
-		else
-			eval "$command" </dev/null 2>command.err || fail "$command" "$(cat command.err)"
-		fi
-	done <"$1"
-}
-
-# stop_nodes NAME... interrupts the nodes, and fails unless they exit with status 0.
-stop_nodes() {
-	local name
-	for name; do kill -INT "${pid[$name]}"; done
-	for name; do wait "${pid[$name]}"; done
 }
