@@ -66,8 +66,6 @@ func (p *checkedNode) adviceForUnresponsive(nodes []*checkedNode) (advice string
 		return sentences(p.adviceForAddress(), delayHint(p.err)), nil
 	case !isMember(p):
 		return sentences(p.adviceForAddress(), "To learn more, add the address of another member to this command.", delayHint(p.err)), nil
-	case p.isLocal() && slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }):
-		return "Other hosts cannot reach that address. Set Config.AdvertiseAddr on " + p.Name + ".", nil
 	case isRefused(p.err) && p.isAliveToOthers(nodes):
 		return "Check the firewalls on the way to it for a rule that rejects its port, " +
 			"unless the process has exited in the last few seconds. The members still list it as alive.", nil

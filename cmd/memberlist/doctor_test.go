@@ -512,7 +512,7 @@ func TestDoctorQueriesAddressesConcurrently(t *testing.T) {
 // Doctor names the cause if a certificate is for another name, or is not valid by this host's
 // clock.
 func TestDoctorReportsCertificateErrors(t *testing.T) {
-	p := &checkedNode{nodeInfo: nodeInfo{Name: "lone", Addr: "10.0.0.1:7946"}, noAck: true, replaced: true}
+	p := &checkedNode{nodeInfo: nodeInfo{Name: "lone", Addr: "10.0.0.1:7946"}, noAck: true}
 	p.node.Name = "lone"
 	p.err = fmt.Errorf("TLS with the node failed: %w", x509.HostnameError{Certificate: &x509.Certificate{DNSNames: []string{"jobs-1"}}, Host: "lone"})
 	got := diagnose([]*checkedNode{p})
