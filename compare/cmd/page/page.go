@@ -19,7 +19,7 @@ const proseWidth = 120
 // section is one table of the page, with its heading and introduction.
 type section struct {
 	title   string
-	text    string // the paragraph above the table
+	text    string // the paragraphs above the table
 	file    string // the results file that holds the rows
 	table   int    // the index of the table in that file
 	columns []column
@@ -48,9 +48,7 @@ func renderPage(files []resultFile, sections []section) (string, error) {
 	var b strings.Builder
 	b.WriteString("# Measurements\n")
 	shared := sharedProvenance(files)
-	for _, paragraph := range append(slices.Clone(intro), shared.describeAll()) {
-		fmt.Fprintf(&b, "\n%s\n", wrap(paragraph))
-	}
+	fmt.Fprintf(&b, "\n%s\n\n%s\n", wrap(intro), wrap(shared.describeAll()))
 	for _, f := range files {
 		if !slices.ContainsFunc(sections, func(s section) bool { return s.shows(f) }) {
 			return "", fmt.Errorf("no section shows %s, so the page would not say how it was recorded", f.spec.name)
@@ -206,8 +204,17 @@ func findRow(rows [][]string, pattern string) ([]string, error) {
 	return found[0], nil
 }
 
-// wrap breaks a paragraph into lines of at most proseWidth characters.
-func wrap(paragraph string) string {
+// wrap wraps each paragraph of a text. Paragraphs are separated by a blank line.
+func wrap(text string) string {
+	paragraphs := strings.Split(text, "\n\n")
+	for i, paragraph := range paragraphs {
+		paragraphs[i] = wrapParagraph(paragraph)
+	}
+	return strings.Join(paragraphs, "\n\n")
+}
+
+// wrapParagraph breaks a paragraph into lines of at most proseWidth characters.
+func wrapParagraph(paragraph string) string {
 	var lines []string
 	for word := range strings.FieldsSeq(paragraph) {
 		if last := len(lines) - 1; last >= 0 && utf8.RuneCountInString(lines[last]+" "+word) <= proseWidth {

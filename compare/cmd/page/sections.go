@@ -1,38 +1,43 @@
 package main
 
 // This file holds the text of docs/reference/measurements.md and selects the results that it shows.
-// The text states methods only, because it is not updated when the results are recorded again.
+// The text states methods only, because it is not updated when the results are recorded again. A
+// blank line in a text begins a new paragraph.
 
 // intro holds the paragraphs that precede the first table.
-var intro = []string{
-	"The tables compare this library with github.com/hashicorp/memberlist v0.7.0, using the " +
-		"LAN preset unless they say otherwise. They show selected rows of " +
-		"[compare/results](../../compare/results), and all [worse results](#worse-results). " +
-		"[compare/README.md](../../compare/README.md) explains how to repeat them.",
-	"A figure is the median of its runs, and a figure in parentheses is the worst run; " +
-		"percentiles are taken over the samples of all runs. A *false positive* is one node's " +
-		"report that a running member without a fault is dead. A cluster has *converged* when " +
-		"every node lists exactly the running nodes. *Never* means not within the experiment's " +
-		"time limit. The host of a *crashed* process refuses connections, whereas a *vanished* " +
-		"host or failed machine drops everything silently.",
-	"Simulations run in virtual time, and count traffic as it is sent, without IP, UDP and " +
-		"TCP headers. *Held traffic* simulates the fault of the Lifeguard paper: a node's " +
-		"packets and streams wait while its timers keep running, so it accuses healthy peers. A " +
-		"[stopped process](#real-faults) rarely does, because its timers stop too. Under the " +
-		"[host profiles](#inside-applications), held traffic delays only this library's timers, " +
-		"which may favor it.",
-}
+const intro = "The tables compare this library with github.com/hashicorp/memberlist v0.7.0, using " +
+	"the LAN preset unless they say otherwise. They show selected rows of " +
+	"[compare/results](../../compare/results), and all [worse results](#worse-results). " +
+	"[compare/README.md](../../compare/README.md) explains how to repeat the " +
+	"measurements.\n\n" +
+	"A figure is the median of its runs, and a figure in parentheses is the worst run. " +
+	"Percentiles are taken over the samples of all runs. A *false positive* is one node's " +
+	"report that a running member without a fault is dead, so one wrong dead message can " +
+	"count once at every node. A cluster has *converged* when every node lists exactly " +
+	"the running nodes. *Never* means not within the experiment's time limit. When a " +
+	"process *crashes*, its host refuses connections. When a host *vanishes* or a machine " +
+	"*fails*, all traffic to it is dropped silently.\n\n" +
+	"Simulations run in virtual time. They count traffic as it is sent, without IP, UDP " +
+	"and TCP headers.\n\n" +
+	"*Held traffic* simulates the fault of the Lifeguard paper: a node's packets and " +
+	"streams wait while its timers keep running, so its probes fail and it accuses " +
+	"healthy peers. A [stopped process](#real-faults) rarely accuses its peers, because " +
+	"its timers stop too. Under the [host profiles](#inside-applications), held traffic " +
+	"also delays the timers of this library, whereas the timers of v0.7.0 keep running. " +
+	"That difference may favor this library."
 
 // The heading and the introduction of the table of worse results.
 const (
 	worseTitle = "Worse results"
-	worseText  = "Every recorded row in which this library's median or worst run is more than 10% worse " +
-		"than the reference, however small the absolute difference, and every failed check. " +
-		"[Hostile input](#hostile-input) has its own table. The reference is v0.7.0, or " +
-		"Grafana's fork for real dskit. The false positives and convergence of real faults are " +
-		"compared with the rejoining v0.7.0 too, whose figure follows a slash. Mixed clusters and " +
-		"the tuned v0.7.0 are not compared. " +
-		"[Costs](costs.md) lists what matters to users."
+	worseText  = "This table lists every failed check, and every recorded row in which this library's " +
+		"median or worst run is more than 10% worse than the reference, however small the " +
+		"absolute difference. [Hostile input](#hostile-input) has its own table, and " +
+		"[Costs](costs.md) lists the differences that matter to users.\n\n" +
+		"The reference is v0.7.0, except for real dskit, where it is Grafana's fork. For the " +
+		"false positives and the convergence after real faults, the rejoining v0.7.0 is a " +
+		"second reference, and its figure follows a slash. Mixed clusters and the tuned " +
+		"v0.7.0 are not compared. *Unsent packets* are the packets that an application's " +
+		"transport drops or cannot deliver in one run."
 )
 
 var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This library"}}
@@ -41,12 +46,18 @@ var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This libra
 var sections = []section{
 	{
 		title: "Real faults",
-		text: "Each figure is one run with 24 processes, each in its own network namespace, and can " +
-			"differ by many seconds in another run. The faults hit the same nodes in all clusters. " +
-			"*Rejoining* is a v0.7.0 that joins three seeds every 30 s, at random offsets; the others join " +
-			"only at startup. It lacks `DeadNodeReclaimTime`, so it rejects new addresses. False positives count " +
-			"once the member has been running and reachable for 2 s. The time to converge runs from " +
-			"the end of the fault, and its limit is 45 s.",
+		text: "Each fault is injected into a cluster of 24 processes, each in its own network " +
+			"namespace, and hits the same nodes with every library. Each figure comes from a " +
+			"single run, and a time can differ by many seconds in another run.\n\n" +
+			"Every node joins three seeds when it starts. Many applications also rejoin their " +
+			"seeds periodically, so the *rejoining* columns show a v0.7.0 whose nodes do that " +
+			"every 30 s, each at a random offset. Neither v0.7.0 cluster sets " +
+			"`DeadNodeReclaimTime`, so both reject a member that restarts at a new address. The " +
+			"table does not cover applications that have their own loop for reconnecting to " +
+			"failed members, such as Serf and Alertmanager.\n\n" +
+			"A report of a death counts as a false positive only if the member had been running " +
+			"and reachable for at least 2 s. The time to converge runs from the end of the fault, " +
+			"and *never* means not within 45 s.",
 		file: "kernel.txt",
 		columns: []column{
 			{"False positives, v0.7.0", "False positives, v0.7.0"},
@@ -61,7 +72,7 @@ var sections = []section{
 			{"Random faults, one after another, for 2 min", `^Random faults \| 120 s`},
 			{"The cluster is split in half for 90 s", `^Cluster split in half \| 90 s`},
 			{"1 node is isolated for 90 s", `^1 node isolated \| 90 s`},
-			{"8 processes are killed, 2 s apart; timed from 2 s after the last", `^8 nodes killed in sequence`},
+			{"8 processes are killed, 2 s apart; the fault ends 2 s after the last kill", `^8 nodes killed in sequence`},
 			{"4 processes are killed, and restart at new addresses", `^4 nodes restarted`},
 			{"16 processes are stopped (SIGSTOP) for 40 s", `^16 nodes stalled \| 40 s`},
 			{"4 nodes lose their network interface for 30 s", `^4 network interfaces`},
@@ -69,10 +80,19 @@ var sections = []section{
 	},
 	{
 		title: "Failure detection",
-		text: "Simulated. *Tuned*: every node rejoins three seeds every 30 s, with " +
-			"`DeadNodeReclaimTime` 1 s and `SuspicionMult` 10. *Mixed*: every second node runs " +
-			"v0.7.0. A sole survivor is a case of its own, because no peer can confirm its " +
-			"suspicions. The saving in stream traffic has [an exception](costs.md).",
+		text: "These experiments are simulated. The *tuned* v0.7.0 has three workarounds that " +
+			"applications use. Every node rejoins three seeds every 30 s, which heals partitions " +
+			"but adds stream traffic. `SuspicionMult` is 10, which gives a suspect more time to " +
+			"refute but slows detection. `DeadNodeReclaimTime` is 1 s, so that a member can " +
+			"return at a new address. In the other columns, nodes join only when they start. In a " +
+			"*mixed* cluster, every second node runs v0.7.0; only some experiments have one.\n\n" +
+			"Unless a row says which nodes report them, false positives include those that the " +
+			"faulty nodes report themselves, such as an isolated node that declares its peers " +
+			"dead. When all nodes but one fail, no peer can confirm the survivor's suspicions, so " +
+			"detection can take much longer than after a single crash.\n\n" +
+			"The idle nodes have neither user state nor an `AliveDelegate`. With an " +
+			"`AliveDelegate`, this library runs full push/pulls instead of delta syncs, so its " +
+			"stream traffic is as high as that of v0.7.0, [or higher](costs.md).",
 		file: "detector.txt",
 		columns: []column{
 			{"v0.7.0", "v0.7.0"},
@@ -82,16 +102,17 @@ var sections = []section{
 		},
 		rows: []rowSelector{
 			{"128 nodes: time to first detection, median of 125 single crashes", `^One node crashes, .*first detection, median`},
-			{"The same, 99th percentile", `^One node crashes, .*first detection, 99th`},
+			{"128 nodes: time to first detection, 99th percentile", `^One node crashes, .*first detection, 99th`},
 			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
 			{"1 of 128 nodes is isolated for 20 s, 5 times: false positives", `^One node is isolated .* 5 times.*\| false positives`},
-			{"A firewall isolates a random one of 5 nodes for 5 to 60 s, 20 times: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
-			{"The same: wrong member list entries at the end", `^A firewall .*, N=5 \| wrong`},
+			{"A random one of 5 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back", `^A random node .*, N=5 \| false positives at the isolated`},
+			{"The same, but a firewall refuses the isolated node's connections: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
+			{"The same with the firewall: wrong member list entries 30 s after the scenario ends", `^A firewall .*, N=5 \| wrong`},
 			{"64 nodes split in half for 2 min: time to converge once the network heals", `^The cluster is split in half for 120 s`},
-			{"20 of 256 nodes leave or crash, and 13 return at new addresses: wrong member list entries a minute later", `^Churn.*\| wrong member list entries 30 s`},
+			{"20 of 256 nodes leave or crash, and 13 return at new addresses: wrong member list entries a minute after the last departure", `^Churn.*\| wrong member list entries 30 s`},
 			{"4 of 5 processes crash simultaneously: time until the survivor has detected all", `^All processes but one crash, N=5 \| time until the survivor`},
 			{"4 of 5 machines fail: time until the survivor has detected all", `^All machines but one fail, N=5 \| time until the survivor`},
-			{"The same with 9 of 10 machines", `^All machines but one fail, N=10 \| time until the survivor`},
+			{"9 of 10 machines fail: time until the survivor has detected all", `^All machines but one fail, N=10 \| time until the survivor`},
 			{"128 nodes, 25% packet loss: packet traffic per node, bytes/s", `^25% packet loss.*\| packet traffic`},
 			{"128 idle nodes: packet traffic per node, bytes/s", `^Idle cluster.*\| packet traffic`},
 			{"128 idle nodes: stream traffic per node, bytes/s", `^Idle cluster.*\| stream traffic`},
@@ -99,27 +120,34 @@ var sections = []section{
 	},
 	{
 		title: "Mass failures",
-		text: "In a simulated cluster of 40 nodes, 20 hosts vanish at once. The time runs until all " +
-			"healthy nodes have removed all of them. The [host profile](#inside-applications) is " +
-			"Plain UDP unless the row names another.",
+		text: "In a simulated cluster of 40 nodes, 20 hosts vanish simultaneously. The detection " +
+			"time runs until every healthy node has removed all 20. False positives count only " +
+			"between healthy nodes, and a survivor whose traffic is held does not count as " +
+			"healthy. The [host profile](#inside-applications) is Plain UDP unless the row names " +
+			"another.",
 		file:    "detector.txt",
 		columns: libraryColumns,
 		rows: []rowSelector{
-			{"Healthy network: time", `^Plain UDP: half of the hosts vanish, .*\| time`},
-			{"Round trips of 1.2 s: time", `^Plain UDP: half .* round trip.*\| time`},
-			{"The same: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
-			{"The traffic of 5 survivors is held for 16 s at a time: time", `^Plain UDP: half .* 5 others is held.*\| time`},
-			{"ckit: time", `^ckit: half .*\| time`},
-			{"dskit: time", `^dskit: half .*\| time`},
+			{"Healthy network: detection time", `^Plain UDP: half of the hosts vanish, .*\| time`},
+			{"Round trips of 1.2 s: detection time", `^Plain UDP: half .* round trip.*\| time`},
+			{"Round trips of 1.2 s: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
+			{"The traffic of 5 survivors is held for 16 s at a time: detection time", `^Plain UDP: half .* 5 others is held.*\| time`},
+			{"ckit: detection time", `^ckit: half .*\| time`},
+			{"dskit: detection time", `^dskit: half .*\| time`},
 			{"dskit: false positives", `^dskit: half .*\| false positives`},
 		},
 	},
 	{
 		title: "Guarantees",
-		text: "The search checks [the guarantees](guarantees.md) in random plans, each of which " +
-			"combines a simulated cluster of 2 to 64 nodes, a network, an application and a few " +
-			"faults. It also runs each plan with v0.7.0 and with a baseline commit, and counts a " +
-			"result that is several times worse, unless it is a known cost.",
+		text: "The search checks [the guarantees](guarantees.md) in random plans. A plan combines a " +
+			"simulated cluster of 2 to 64 nodes, a network, an application and a few faults. A " +
+			"run that becomes too expensive to simulate is cut short.\n\n" +
+			"Most checks can fail only in some plans: for example, the check of detection needs a " +
+			"plan in which a node fails. The table gives the share of such plans for the check " +
+			"that has the fewest. A search of 200 plans or more fails if that share is below 5%.\n\n" +
+			"The search also runs each plan with v0.7.0 and with a baseline commit of this " +
+			"library. It counts a worse result if a metric is several times worse than with " +
+			"either of them in repeated runs, unless the difference is a known cost.",
 		file:  "search.txt",
 		table: 1,
 		columns: []column{
@@ -128,13 +156,19 @@ var sections = []section{
 	},
 	{
 		title: "Inside applications",
-		text: "*Host profiles* simulate the transport, timing and delegates of an application; Serf " +
-			"runs with Consul's merge rule, and Grafana's ckit and dskit probe every 5 s. Unless the row says " +
-			"otherwise, 1 of 6 hosts vanishes. Each ratio is this library's median time until all " +
-			"healthy nodes have removed the failed nodes, divided by the median of v0.7.0. A cell " +
-			"gives a fresh cluster, and then an *aged* cluster that has lost 300 workers. The goal " +
-			"is at most 1.1, or 2 if all traffic is held, without false positives among healthy " +
-			"nodes. The most variable scenarios get the larger number of runs.",
+		text: "A *host profile* simulates the transport, timing and delegates of an application " +
+			"that embeds the library. *Plain UDP* is the LAN preset on the library's own " +
+			"transport. *Serf* adds Serf's delegates and reconnect loop, and Consul's merge rule. " +
+			"Grafana's *ckit* and *dskit* send their packets over connections, and probe every 5 " +
+			"s.\n\n" +
+			"The detection time runs until all healthy nodes have removed the failed nodes. Each " +
+			"ratio is this library's median detection time divided by that of v0.7.0, so a ratio " +
+			"below 1 means that this library is faster. The first figure of a cell is for a fresh " +
+			"cluster. The second is for an *aged* cluster, in which 300 other members failed a " +
+			"few minutes earlier.\n\n" +
+			"The goal is a ratio of at most 1.1, or at most 2 if the traffic of all nodes is " +
+			"held, and no false positives among healthy nodes. The scenarios whose times vary the " +
+			"most get the larger number of runs that is given below the table.",
 		file: "profiles.txt",
 		columns: []column{
 			{"Plain UDP", "Plain UDP"},
@@ -147,26 +181,27 @@ var sections = []section{
 			{"1 of 6 hosts vanishes", `^Ratio for vanish-1:`},
 			{"3 of 6 hosts vanish", `^Ratio for vanish-3:`},
 			{"4 of 12 hosts vanish", `^Ratio for vanish-4:`},
-			{"After another has left", `^Ratio for leave:`},
+			{"1 of 6 hosts vanishes after another has left", `^Ratio for leave:`},
 			{"1 of 8 hosts vanishes while 3 are partitioned off", `^Ratio for split:`},
-			{"While a link is cut", `^Ratio for cut:`},
-			{"While another receives nothing", `^Ratio for deaf:`},
-			{"While another cannot open connections", `^Ratio for no-streams:`},
-			{"While another's traffic is held for 16 s at a time", `^Ratio for stall:`},
-			{"During 25% packet loss", `^Ratio for loss:`},
+			{"1 of 6 hosts vanishes while a link is cut", `^Ratio for cut:`},
+			{"1 of 6 hosts vanishes while another receives nothing", `^Ratio for deaf:`},
+			{"1 of 6 hosts vanishes while another cannot open connections", `^Ratio for no-streams:`},
+			{"1 of 6 hosts vanishes while another's traffic is held for 16 s at a time", `^Ratio for stall:`},
+			{"1 of 6 hosts vanishes during 25% packet loss", `^Ratio for loss:`},
 			{"1 of 5 processes crashes while all traffic is held for half of each second", `^Ratio for busy:`},
-			{"After 25% loss, with UDP blocked and all traffic held briefly", `^Ratio for no-udp:`},
+			{"1 of 6 hosts vanishes after a period of 25% packet loss, with UDP blocked and all traffic held briefly", `^Ratio for no-udp:`},
 			{"False positives in all runs, v0.7.0", `^v0.7.0: false positives`},
 			{"False positives in all runs, this library", `^This library: false positives`},
 		},
 	},
 	{
 		title: "Real ckit and dskit",
-		text: "This checks the host profiles against processes that import ckit or dskit, each in its " +
-			"own network namespace. The *reference* is v0.7.0 for ckit, and Grafana's fork for " +
-			"dskit. The ckit nodes rejoin their peers every minute, and the dskit nodes write a " +
-			"heartbeat every 5 s. Detection lasts until no survivor lists a vanished host; member " +
-			"lists are polled twice per second. False positives are summed over the runs.",
+		text: "These experiments check the host profiles against real processes that import ckit or " +
+			"dskit, each in its own network namespace. The *reference* is v0.7.0 for ckit, and " +
+			"Grafana's fork for dskit. The ckit nodes rejoin their peers every minute, and the " +
+			"dskit nodes write a heartbeat every 5 s. The detection time runs until no survivor " +
+			"lists a vanished host; the member lists are polled twice per second. False positives " +
+			"are summed over the runs.",
 		file: "hosts.txt",
 		columns: []column{
 			{"Detection, reference, s", "Detection, reference, s"},
@@ -178,10 +213,12 @@ var sections = []section{
 	},
 	{
 		title: "Rolling restart of real ckit and dskit",
-		text: "After 4 of 40 hosts have vanished, the survivors restart in batches of four, with 5 s " +
-			"between batches. Each node leaves, its address vanishes, and it starts again at a new " +
-			"address. A ckit node keeps its name, and a dskit node gets a new one. The time to " +
-			"converge runs from the last restart, and its limit is 2 min. Each library has one run.",
+		text: "After 4 of 40 hosts have vanished, the survivors restart in batches of four, with 5 " +
+			"s between batches. Each node leaves, its address vanishes, and it starts again at a " +
+			"new address. A ckit node keeps its name, and a dskit node gets a new one. The " +
+			"duration is that of the whole rolling restart. The time to converge runs from the " +
+			"last restart, and *never* means not within 2 min. Each figure comes from a single " +
+			"run.",
 		file:  "hosts.txt",
 		table: 1,
 		columns: []column{
@@ -197,9 +234,11 @@ var sections = []section{
 	},
 	{
 		title: "Faster detection",
-		text: "A simulated cluster of 128 nodes. The detection times come from 12 crashes. The false " +
-			"positives are summed over six scenarios in which the traffic of 16 or 32 nodes is held " +
-			"for 2 to 33 s at a time, and split by the kind of node that reports them.",
+		text: "This table shows what the Fast preset trades for its speed, in a simulated cluster " +
+			"of 128 nodes. The detection times come from 12 crashes. The false positives are " +
+			"summed over six scenarios in which the traffic of 16 or 32 nodes is held for 2 to 33 " +
+			"s at a time. The two columns of false positives distinguish the nodes that report " +
+			"them.",
 		file: "frontier.txt",
 		columns: []column{
 			{"Time to first detection, median, s", "Time to first detection, median, s"},
@@ -217,18 +256,23 @@ var sections = []section{
 	},
 	{
 		title: "Large clusters",
-		text: "Simulated; no recorded cluster on real sockets has more than 64 nodes. Work takes no " +
-			"time, except that *CPU-limited* nodes share two simulated CPUs that are just fast " +
-			"enough, and the clusters of 1,250 and 5,000 have one per 50 nodes. The heap includes " +
-			"each node's fixed cost and its simulated sockets. *Left out*: v0.7.0 takes too long to " +
-			"simulate, or lacks the feature. Only the scenario with half the CPU has more than one " +
-			"run.",
+		text: "These experiments are simulated; no recorded cluster on real sockets has more than " +
+			"64 nodes. *Left out* means that v0.7.0 takes too long to simulate, or lacks the " +
+			"feature. Only the scenario with CPUs at half speed has more than one run.\n\n" +
+			"Processing a message takes no virtual time, with two exceptions. The clusters of " +
+			"1,250 and 5,000 nodes have one simulated CPU for every 50 nodes, on which a packet " +
+			"costs 40 µs and a stream 200 µs. *CPU-limited* nodes all share two such CPUs, and in " +
+			"a cluster of fewer than 1,000 nodes the costs are scaled up to produce the same " +
+			"load.\n\n" +
+			"Traffic is *back to idle* when the nodes send on average at most four packets and " +
+			"streams each per second. The heap per member includes a share of each node's fixed " +
+			"cost and of its simulated sockets.",
 		file:    "scale.txt",
 		columns: libraryColumns,
 		rows: []rowSelector{
 			{"256 nodes join through one seed simultaneously: time to converge", `^All nodes join .*, N=256 \| time to converge`},
-			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time from the release until traffic is idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
-			{"10 of 256 nodes crash, with half the CPU that they need: time until traffic is back to idle", `^Two CPUs at half .*\| time until traffic`},
+			{"The traffic of half of 1,000 CPU-limited nodes is held for 1 min: time from the release until traffic is back to idle", `^Two CPUs .*half of the nodes.*, N=1000 \| time until traffic`},
+			{"10 of 256 CPU-limited nodes crash, with the CPUs at half speed: time until traffic is back to idle", `^Two CPUs at half .*\| time until traffic`},
 			{"1 of 1,250 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=1250 .*after the crash`},
 			{"5,000 nodes join simultaneously: time to converge", `^One CPU per 50 .*, N=5000 .*after the joins`},
 			{"1 of 5,000 nodes crashes: time until all nodes know", `^One CPU per 50 .*, N=5000 .*after the crash`},
@@ -238,19 +282,20 @@ var sections = []section{
 			{"48 of 512 nodes each miss a membership update: time until it is repaired, 99th percentile", `^48 nodes each miss .*, N=512 .*99th`},
 			{"500 idle nodes: heap per node for each member", `^Idle cluster, N=500`},
 			{"Push/pull of 10,000 members: traffic in both directions", `^Push/pull between`},
-			{"`ZoneSelection` with three zones of 32 nodes and 20 broadcasts/s: cross-zone traffic, relative to none", `^ZoneSelection.*cross-zone`},
-			{"The same: broadcast latency, 99th percentile, relative to none", `^ZoneSelection.*99th`},
-			{"The same: missed deliveries per million", `^ZoneSelection.*per million( \||$)`},
-			{"The same without `ZoneSelection`", `^ZoneSelection.*per million without`},
+			{"`ZoneSelection` with three zones of 32 nodes and 20 broadcasts/s: cross-zone traffic, relative to a cluster without it", `^ZoneSelection.*cross-zone`},
+			{"`ZoneSelection`: broadcast latency, 99th percentile, relative to a cluster without it", `^ZoneSelection.*99th`},
+			{"`ZoneSelection`: missed deliveries per million", `^ZoneSelection.*per million( \||$)`},
+			{"The same cluster without `ZoneSelection`: missed deliveries per million", `^ZoneSelection.*per million without`},
 		},
 	},
 	{
 		title: "Shared data",
-		text: "A [replicated map](../data.md#a-replicated-map) on 100 nodes of this library, with " +
-			"encryption. Each node has a simulated link of 100 Mbit/s with a delay of about 0.25 " +
-			"ms. The times do not include CPU time or TCP slow start, so real clusters are slower. " +
-			"A repair is timed from the end of the outage. The first column is a single run, which " +
-			"is stopped after 30 s.",
+		text: "These simulations run a [replicated map](../data.md#a-replicated-map) on 100 nodes " +
+			"of this library, with encryption. Each node has a link of 100 Mbit/s with a delay of " +
+			"about 0.25 ms. The times do not include CPU time or TCP slow start, so real clusters " +
+			"are slower. A repair is timed from the end of the outage. Each figure without " +
+			"`Reconcile` comes from a single run, which is stopped after 30 s; the last column " +
+			"counts the runs with `Reconcile`.",
 		file: "data.txt",
 		columns: []column{
 			{"Without `Reconcile`", "Without Reconcile"},
@@ -260,8 +305,8 @@ var sections = []section{
 	},
 	{
 		title: "CPU time and memory",
-		text: "Benchmarks of single operations, in a few short rounds. CPU times and allocations are " +
-			"measured for the whole process.",
+		text: "These benchmarks measure single operations in a few short rounds. CPU time and " +
+			"allocations are measured for the whole process, and given per operation.",
 		file: "performance.txt",
 		columns: []column{
 			{"v0.7.0", "v0.7.0"},
@@ -287,13 +332,14 @@ var sections = []section{
 	},
 	{
 		title: "Idle clusters",
-		text: "Means per node and second for 64 idle nodes on loopback sockets, each in its own " +
-			"process except in the last two rows. The nodes start over about a second. Starting " +
-			"them together in one process would favor v0.7.0, whose nodes then share their " +
-			"wake-ups. *Bare sockets* is a Go program that only exchanges one ping and one ack per " +
-			"node per second. A `Delegate` is polled for broadcasts five times per second. A " +
-			"`Broadcaster`, which v0.7.0 lacks, is not polled. System calls are counted by strace, " +
-			"and are an upper bound.",
+		text: "The figures are means per node and second, for 64 idle nodes on loopback sockets. " +
+			"Each node has its own process, except in the last two rows. The starts of the nodes " +
+			"are spread over about a second, because nodes of v0.7.0 that start together in one " +
+			"process share their wake-ups, which would favor v0.7.0.\n\n" +
+			"*Bare sockets* is a Go program that only exchanges one ping and one ack per node per " +
+			"second. A `Delegate` is polled for broadcasts five times per second. A " +
+			"`Broadcaster`, which v0.7.0 lacks, is not polled. System calls are counted by " +
+			"strace, and are an upper bound.",
 		file: "idle.txt",
 		columns: []column{
 			{"CPU time", "CPU time"},
@@ -313,9 +359,10 @@ var sections = []section{
 	},
 	{
 		title: "Hostile input",
-		text: "The effect of input that anyone can send to a node without encryption keys, on a " +
-			"simulated network. Each case tests one of this library's limits, so the cases are not " +
-			"a neutral sample of attacks. *Stopped*: the experiment ended before the effect did.",
+		text: "This table shows the effect of input that anyone can send to a node without " +
+			"encryption keys, on a simulated network. Each case tests one of this library's " +
+			"limits, so the cases are not a neutral sample of attacks. *Stopped* means that the " +
+			"experiment reached its limit of time or memory before the effect ended.",
 		file: "hostile.txt",
 		columns: []column{
 			{"Input size", "Input size"},

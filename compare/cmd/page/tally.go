@@ -14,7 +14,12 @@ import (
 const tallyMargin = 1.000000001
 
 // tallyCriterion explains the tally on the page.
-const tallyCriterion = "A tie is within 1 s and one false positive, and a mixed result is a loss."
+const tallyCriterion = "A comparison is a tie if the times to converge differ by at most 1 s and the false " +
+	"positives by at most one. It is a loss if this library is worse by more than that in " +
+	"either figure, even if it is better in the other. Another run can change the tally, " +
+	"because runs can differ by much more than this margin. The tally includes the " +
+	"restart at new addresses, where the comparison is with a v0.7.0 that rejects those " +
+	"addresses because it does not set `DeadNodeReclaimTime`."
 
 // tallyPhrase matches the tally, on the page and in the README, even if a line break divides it.
 var tallyPhrase = regexp.MustCompile(`wins\s+\d+,\s+ties\s+\d+\s+and\s+loses\s+\d+`)
@@ -37,8 +42,8 @@ func describeTally(t table) (string, error) {
 			ties++
 		}
 	}
-	return fmt.Sprintf("Over all recorded faults, this library wins %d, ties %d and loses %d against the "+
-		"rejoining v0.7.0. %s", wins, ties, losses, tallyCriterion), nil
+	return fmt.Sprintf("The table shows some of the recorded faults. In the comparisons with the rejoining "+
+		"v0.7.0, one for each recorded fault, this library wins %d, ties %d and loses %d. %s", wins, ties, losses, tallyCriterion), nil
 }
 
 // excessesOverSecondReferences returns by how much each of a row's costs exceeds its second

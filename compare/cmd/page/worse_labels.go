@@ -3,38 +3,39 @@ package main
 // This file words the worse results for a reader who has only the page.
 
 // worseLabels maps the label of a worse result, as the results file gives it, to its label on the
-// page. A result that is missing here appears with its recorded label, and fails a test.
+// page. A result that is missing here appears with its recorded label, and fails a test. Each label
+// must stand alone, because the neighboring rows change with every recording.
 var worseLabels = map[string]string{
 	// kernel.txt
 	"Cluster split in half, 90 s: time to converge":                                   "The cluster is split in half for 90 s: time to converge",
-	"1 node isolated, 90 s: time to converge":                                         "The same with 1 node isolated",
-	"Packets reordered, with delays of up to 100 ms, 30 s: open files before → after": "Reordered packets: most open files of a process, before → after",
-	"50% of packets duplicated, 30 s: heap before → after, KiB":                       "Duplicated packets: largest heap, before → after, KiB",
-	"4 network interfaces down, 30 s: heap before → after, KiB":                       "The same with 4 network interfaces down",
+	"1 node isolated, 90 s: time to converge":                                         "1 node is isolated for 90 s: time to converge",
+	"Packets reordered, with delays of up to 100 ms, 30 s: open files before → after": "Packets are reordered: most open files of any process, before → after the fault",
+	"50% of packets duplicated, 30 s: heap before → after, KiB":                       "Packets are duplicated: largest heap of any process, before → after the fault, KiB",
+	"4 network interfaces down, 30 s: heap before → after, KiB":                       "4 nodes lose their network interface: largest heap of any process, before → after the fault, KiB",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: packet traffic per node, bytes/s",
 
 	"All machines but one fail, N=3: time to first detection":                                          "2 of 3 machines fail: time to first detection",
-	"All machines but one fail, N=3: time until the survivor has detected all failures":                "The same: time until the survivor has detected all",
-	"All machines but one fail, N=5: time until the survivor has detected all failures":                "The same with 4 of 5 machines",
-	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "The same with the Local preset",
-	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "The same with the Local preset and 9 of 10 machines",
+	"All machines but one fail, N=3: time until the survivor has detected all failures":                "2 of 3 machines fail: time until the survivor has detected all",
+	"All machines but one fail, N=5: time until the survivor has detected all failures":                "4 of 5 machines fail: time until the survivor has detected all",
+	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
+	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
 
-	"Plain UDP: half of the hosts vanish while a round trip takes 1.2 probe intervals, N=40: time until the healthy nodes have removed them all":                      "20 of 40 hosts vanish, round trips of 1.2 s: time to remove all",
-	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "The same with traffic held for up to 1.2 s instead",
-	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s":   "20 of 40 hosts have vanished, and the traffic of 5 others is held for 16 s at a time: bytes/s per survivor",
+	"Plain UDP: half of the hosts vanish while a round trip takes 1.2 probe intervals, N=40: time until the healthy nodes have removed them all":                      "20 of 40 hosts vanish while round trips take 1.2 s: detection time",
+	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "20 of 40 hosts vanish while the survivors' traffic is held for up to 1.2 s at a time: detection time",
+	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s":   "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
 
 	// profiles.txt
-	"serf/aged/busy: detection, s":     "Aged Serf cluster with briefly held traffic: seconds to detect a crash",
-	"dskit/aged/busy: detection, s":    "Aged dskit cluster with briefly held traffic: seconds to detect a crash",
-	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: *unsent packets* per run, which the transport drops or cannot deliver",
-	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held half of the time: unsent packets",
+	"serf/aged/busy: detection, s":     "1 of 5 Serf processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
+	"dskit/aged/busy: detection, s":    "1 of 5 dskit processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
+	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: unsent packets",
+	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
 	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
-	"ckit/aged/busy: unsent packets":   "The same with 5 processes, whose traffic is held half of the time",
+	"ckit/aged/busy: unsent packets":   "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
 
 	// hosts.txt
-	"dskit, 4 of 12 hosts lost: dials per node per second in the last minute":  "The same in the run's last minute",
+	"dskit, 4 of 12 hosts lost: dials per node per second in the last minute":  "4 of 12 dskit hosts vanish: connection attempts per node per second in the run's last minute",
 	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
 	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
 
@@ -42,11 +43,11 @@ var worseLabels = map[string]string{
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
 
 	// data.txt
-	"Repair after a node missed a write in a 2 s outage: median": "`Reconcile` against one run without it: repair of a missed write",
+	"Repair after a node missed a write in a 2 s outage: median": "Time to repair a write that a node missed in a 2 s outage, with `Reconcile`; the reference is one run of this library without it",
 
 	// performance.txt
 	"`SendReliable` of 1 MiB: plain, custom transport":              "`SendReliable` of 1 MiB without compression, on a transport that discards it: CPU time",
-	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "The same: allocations",
+	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "`SendReliable` of 1 MiB without compression, on a transport that discards it: allocations",
 
 	// hostile.txt
 	"Forged move of a member to another address: time until all nodes list the member at its real address again": "Forged move of a member: time until all nodes list its real address again",
@@ -59,15 +60,15 @@ var worseLabels = map[string]string{
 	"Suspects at the address of a third party: packets and connections to that address in 1 min":                "500 forged suspects at a third party's address: packets and connections to it in 1 min",
 	"Push/pull with 20,000 members that have left: CPU time in 1 min, relative to 2,500 members":                "Push/pulls in which 20,000 forged members join and leave: CPU time, relative to 2,500 members",
 	"Push/pull with 20,000 suspects: CPU time in 1 min, relative to 2,500 members":                              "Push/pull with 20,000 forged suspects: CPU time, relative to 2,500 suspects",
-	"Push/pull with 20,000 suspects: CPU time":                                                                  "The same: absolute CPU time",
+	"Push/pull with 20,000 suspects: CPU time":                                                                  "Push/pull with 20,000 forged suspects: CPU time",
 	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
 	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
-	"Membership events for a slow application: CPU time":                                                        "The same: CPU time",
+	"Membership events for a slow application: CPU time":                                                        "200,000 forged updates while `NotifyUpdate` blocks: CPU time",
 	"One large push/pull: heap retained 1 min later":                                                            "Push/pull with 15 MiB of user state: heap retained 1 min later",
-	"One large push/pull: CPU time":                                                                             "The same: CPU time",
+	"One large push/pull: CPU time":                                                                             "Push/pull with 15 MiB of user state: CPU time",
 	"Forged digests: state exchanges that the node starts":                                                      "Acks with forged digests: state exchanges that the node starts in 10 min",
 	"Delta syncs with many bucket digests: bytes sent in response":                                              "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: bytes sent in response",
-	"Delta syncs with many bucket digests: CPU time":                                                            "The same: CPU time",
+	"Delta syncs with many bucket digests: CPU time":                                                            "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: CPU time",
 }
 
 // repeatedResults maps the recorded label of a result to the label of an earlier result of the same
