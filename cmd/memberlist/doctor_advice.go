@@ -36,9 +36,11 @@ func blockedPortAdvice(protocol string) string {
 }
 
 // localAddressAdvice returns the advice for members that advertise a local address, although other
-// members advertise routable ones.
+// members advertise routable ones. It begins with BindAddr, because a node that listens only on a
+// local address stays unreachable whatever it advertises.
 func localAddressAdvice(who string) string {
-	return "Set Config.BindAddr or Config.AdvertiseAddr on " + who + " to an address that the other members can reach."
+	return "Set Config.BindAddr on " + who + " to an address that the other members can reach. " +
+		"If Config.AdvertiseAddr is set, correct it too."
 }
 
 // adviceForFailedStream returns the advice for a node that acks pings, but did not return its

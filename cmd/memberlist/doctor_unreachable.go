@@ -75,16 +75,19 @@ func (d *nodeDiagnosis) checkAddress(isSilent bool) *finding {
 	respondsAtRoutableAddr := func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }
 	switch {
 	case d.actualAddr != "" && d.list == nil:
-		return d.report(findingAddress, advertises+" but does not respond there; it is running at "+d.actualAddr+".",
-			"Set Config.AdvertiseAddr on "+d.Name+" if the other members cannot reach the advertised address either. "+
-				"Otherwise check the path from this host for a firewall and for packet loss.")
+		advice := "Set Config.AdvertiseAddr on " + d.Name + " if the other members cannot reach the advertised address either. " +
+			"Otherwise check the path from this host for a firewall and for packet loss."
+		if d.isLocal() {
+			advice = localAddressAdvice(d.Name)
+		}
+		return d.report(findingAddress, advertises+" but does not respond there; it is running at "+d.actualAddr+".", advice)
 	case d.mayBeElsewhere && (d.isShadowed || d.presentsCertOfPeer(d.nodes)):
 		return d.reportRemovable(findingAddress, advertises+", which other hosts cannot reach. On this host, another node responds there.",
 			localAddressAdvice(d.Name))
 	case d.isAccusedForAddress(d.nodes):
 		return d.report(findingAddress, advertises+", which other hosts cannot reach.", localAddressAdvice(d.Name))
 	case isSilent && d.node.Name != "" && d.isLocal() && slices.ContainsFunc(d.nodes, respondsAtRoutableAddr):
-		return d.report(findingSilent, d.silenceText(), "Other hosts cannot reach that address. Set Config.AdvertiseAddr on "+d.Name+".")
+		return d.report(findingSilent, d.silenceText(), "Other hosts cannot reach that address. "+localAddressAdvice(d.Name))
 	case d.isShadowed:
 		return d.reportRemovable(findingAddress, advertises+", but another node responds there.",
 			"If "+d.Name+" is still running, set its Config.AdvertiseAddr to an address that no other host has.")

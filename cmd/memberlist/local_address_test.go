@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"syscall"
 	"testing"
 	"time"
 
@@ -56,12 +57,14 @@ func (n *testNetwork) requireAddressBlamed(seed *memberlist.Memberlist, addr, ki
 	f := findings[kind]
 	require.Equal(n.t, []string{"x"}, f.Nodes)
 	require.Contains(n.t, f.Text, addr)
-	require.Regexp(n.t, "ther hosts cannot reach.*Config.AdvertiseAddr on x", f.Text+f.Advice)
+	require.Contains(n.t, f.Text+f.Advice, "ther hosts cannot reach")
+	require.Contains(n.t, f.Advice, localAddressAdvice("x"))
 
 	incidents := n.runWhy(seed.LocalNode().Address())
 	require.NotEmpty(n.t, incidents)
 	for _, found := range incidents {
 		require.Contains(n.t, found.Text, "x advertises "+addr+", which other hosts cannot reach.")
+		require.Contains(n.t, found.Advice, localAddressAdvice("x"))
 		require.Equal(n.t, "unknown", found.Kind)
 		require.Equal(n.t, []string{"x"}, found.Nodes)
 	}
@@ -90,6 +93,32 @@ func TestCommandsNameLoopbackAddressOfRemoteMember(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// A node that is bound to a loopback address stays unreachable whatever it advertises, so the advice
+// has to begin with BindAddr, however doctor has noticed the address.
+func TestDoctorAdvisesBindAddrForLoopbackAddress(t *testing.T) {
+	refused := &memberlist.UnreachableError{Err: syscall.ECONNREFUSED}
+	for name, x := range map[string]checkedNode{
+		"nothing listens at the address":    {noAck: true, err: refused},
+		"another node responds there":       {noAck: true, replaced: true, isShadowed: true},
+		"it responds, but only locally":     {},
+		"it responds at a routable address": {noAck: true, err: refused, actualAddr: "192.0.2.2:7946"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x.nodeInfo = nodeInfo{Name: "x", Addr: "127.0.0.1:7946"}
+			x.node.Name = x.Name
+			x.node.State = memberlist.StateDead
+			x.mayBeElsewhere = true
+			a := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "192.0.2.1:7946"}}
+			a.list = newNodeIndex().addList([]memberlist.NodeState{x.node})
+
+			f, ok := x.unreachable([]*checkedNode{a, &x})
+			require.True(t, ok)
+			require.Contains(t, f.Advice, "Set Config.BindAddr on x to an address that the other members can reach. "+
+				"If Config.AdvertiseAddr is set, correct it too.")
+		})
 	}
 }
 
