@@ -76,7 +76,7 @@ func TestGossipCyclesThroughRings(t *testing.T) {
 	require.Equal(t, first, c.nextRingNames(fewRings))
 	requireLen(t, c.gossip.nextRingTargets(c.now, 3), 3)
 
-	c.receiveDead(first[0], 1, "a")
+	c.markDead(first[0], 1, "a")
 	c.now = c.now.add(time.Hour)
 	require.NotContains(t, c.nextRingNames(fewRings), first[0])
 

@@ -20,9 +20,9 @@ import (
 func TestGossipTargetsMembersAndRecentlyDead(t *testing.T) {
 	c := newTestCore(t, noReconnect, func(cfg *Config) { cfg.GossipNodes = 100 })
 	c.addMembers("alive", "suspect", "dead", "longdead", "left")
-	c.receiveDead("longdead", 1, "a")
+	c.markDead("longdead", 1, "a")
 	c.advance(1)
-	c.receiveDead("dead", 1, "a")
+	c.markDead("dead", 1, "a")
 	c.receiveDead("left", 1, "left")
 	c.receiveSuspect("suspect", 1, "a")
 	c.discardOutput()
@@ -238,7 +238,7 @@ func TestGossipUpdateReplacesOlderOneAboutSameNode(t *testing.T) {
 	c.addMembers("x", "y")
 	c.receiveSuspect("x", 1, "a")
 	c.receiveAlive("y", 2)
-	c.receiveDead("x", 1, "a")
+	c.markDead("x", 1, "a")
 	c.receiveAlive("y", 3)
 	require.Equal(t, []string{"alive y@3", "dead x@1 by a"}, sortedCopy(c.takeBroadcasts()))
 
@@ -311,7 +311,7 @@ func TestGossipGivesRecentlyDeadEqualShare(t *testing.T) {
 	} {
 		c := newTestCore(t, noReconnect)
 		c.addMembers(nodeNames("n", 20)...)
-		c.receiveDead("n007", 1, "a")
+		c.markDead("n007", 1, "a")
 		c.discardOutput()
 		prepare(c)
 		rounds := func(n int) (sends int) {

@@ -83,7 +83,7 @@ func TestLeaveMarksNodeLeft(t *testing.T) {
 func TestLeaveDoesNotWaitWithoutPeers(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("dead", "left")
-	c.receiveDead("dead", 1, "a")
+	c.markDead("dead", 1, "a")
 	c.receiveDead("left", 1, "left")
 	require.Nil(t, c.leaver.leave(c.now, time.Second))
 }
@@ -416,7 +416,7 @@ func TestLeaveNotifiesConcurrentLeavers(t *testing.T) {
 	c.receiveDead("long ago", 1, "long ago")
 	c.now = c.now.add(defaultWaitTimeout + 1)
 	c.receiveDead("leaving", 1, "leaving")
-	c.receiveDead("dead", 1, "x")
+	c.markDead("dead", 1, "x")
 	c.receiveDead("never a member", 1, "never a member")
 	c.discardOutput()
 	require.Nil(t, c.leaver.leave(c.now, time.Second))

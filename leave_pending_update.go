@@ -3,7 +3,8 @@ package memberlist
 // This file keeps a member's leave from overtaking its last update. An update has to wait for the
 // AliveDelegate, whereas a leave does not, and an update that is applied after the leave has no
 // effect. The core therefore holds such a leave back, whether it arrived in a packet or on a
-// stream. Accusations are never held, because failure detection does not wait for the application.
+// stream. Accusations never wait for an update, because failure detection does not wait for the
+// application.
 
 import "time"
 

@@ -152,28 +152,50 @@ func TestPaperProbeIgnoresAckOfEarlierPeriod(t *testing.T) {
 //
 // SWIM's confirm message is called a dead message here. A leave is a dead message that a node sends
 // about itself.
+//
+// This library departs from the paper if the member has not been suspect for half of the minimum
+// suspicion timeout. It then holds a peer's dead message for one probe, so that the member can refute.
 func TestPaperDeadMessageMarksNodeDeadOrLeft(t *testing.T) {
-	for _, from := range []string{"a", "x"} {
-		for _, suspected := range []bool{false, true} {
+	for desc, tc := range map[string]struct {
+		from       string
+		suspectFor time.Duration // 0 for a member that is alive
+		heldFor    time.Duration
+		want       string
+	}{
+		"death of a suspect":        {from: "a", suspectFor: 2 * time.Second, want: "dead@7"},
+		"death of a recent suspect": {from: "a", suspectFor: 2*time.Second - 1, heldFor: 500 * time.Millisecond, want: "dead@7"},
+		"death of an alive member":  {from: "a", heldFor: 500 * time.Millisecond, want: "dead@7"},
+		"leave of a recent suspect": {from: "x", suspectFor: time.Millisecond, want: "left@7"},
+		"leave of an alive member":  {from: "x", want: "left@7"},
+	} {
+		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
 			c.addMembers("x")
-			if suspected {
+			if tc.suspectFor > 0 {
 				c.receiveSuspect("x", 1, "a")
+				c.advance(tc.suspectFor)
 			}
 			c.discardOutput()
-			c.advance(time.Millisecond)
-			c.receiveDead("x", 7, from)
-			require.Equal(t, map[string]string{"a": "dead@7", "x": "left@7"}[from], c.view("x"))
+			c.receiveDead("x", 7, tc.from)
+			if tc.heldFor > 0 {
+				c.advance(tc.heldFor - 1)
+				require.Equal(t, "suspect@7", c.view("x"))
+				require.Empty(t, c.takeEvents())
+				require.Equal(t, []string{"suspect x@7 by a"}, c.takeBroadcasts())
+				c.discardOutput()
+				c.advance(1)
+			}
+			require.Equal(t, tc.want, c.view("x"))
 			require.Equal(t, []string{"leave x"}, c.takeEvents())
-			require.Equal(t, []string{"dead x@7 by " + from}, c.takeBroadcasts())
+			require.Equal(t, []string{"dead x@7 by " + tc.from}, c.takeBroadcasts())
 			require.Equal(t, metricCounts{
-				counts: [numCounters]int{deadMessages: 1, deaths: map[string]int{"a": 1}[from]},
+				counts: [numCounters]int{deadMessages: 1, deaths: map[string]int{"a": 1}[tc.from]},
 			}, c.fx.metrics)
 			require.Equal(t, c.now, c.find("x").stateChangedAt)
 			c.discardOutput()
 			c.advance(time.Hour)
 			require.Empty(t, c.takeEvents(), "the suspicion has ended")
-		}
+		})
 	}
 }
 
@@ -420,7 +442,7 @@ func TestPaperAliveRevivesGoneNode(t *testing.T) {
 	for _, from := range []string{"a", "x"} {
 		c := newTestCore(t)
 		c.addMembers("x")
-		c.receiveDead("x", 1, from)
+		c.receiveDeadAndWait("x", 1, from)
 		c.discardOutput()
 		c.receiveAlive("x", 1)
 		require.Empty(t, c.takeEvents(), "the node needs a newer incarnation to return")

@@ -63,7 +63,7 @@ func TestEventsHaveReasonMatchingCause(t *testing.T) {
 		ReasonSilent:   func(c *testCore) { c.suspicions.accuse(c.now, c.find("x"), 1) },
 		ReasonAccused:  func(c *testCore) { c.receiveSuspect("x", 1, "a") },
 		ReasonTimeout:  func(c *testCore) { c.receiveSuspect("x", 1, "a"); c.fx.events = nil; c.advance(time.Minute) },
-		ReasonDeclared: func(c *testCore) { c.advance(time.Minute); c.fx.events = nil; c.receiveDead("x", 1, "a") },
+		ReasonDeclared: func(c *testCore) { c.receiveDead("x", 1, "a"); c.fx.events = nil; c.awaitHold("x") },
 		ReasonMoved: func(c *testCore) {
 			a := aliveOf("x", 2)
 			a.Addr = []byte{10, 9, 9, 9}

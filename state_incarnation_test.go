@@ -142,7 +142,7 @@ func (c *testCore) receiveAccusation(state NodeStateType, name string, incarnati
 	case StateSuspect:
 		c.receiveSuspect(name, incarnation, "a")
 	case StateDead:
-		c.receiveDead(name, incarnation, "a")
+		c.receiveDeadAndWait(name, incarnation, "a")
 	case StateLeft:
 		c.receiveDead(name, incarnation, name)
 	}
@@ -218,10 +218,10 @@ func TestAccusationChainCannotBanNode(t *testing.T) {
 			x := newTestCore(t, func(cfg *Config) { cfg.Name = "x" })
 			c.receiveAlive("x", 1)
 			for i, n := uint32(1), 1; i < math.MaxUint32-step; i, n = i+step, n+1 {
-				c.receiveDead("x", i, "a")
+				c.receiveDeadAndWait("x", i, "a")
 				if receiveEvery > 0 && n%receiveEvery == 0 {
 					x.now = x.now.add(time.Minute)
-					x.receiveDead("x", i, "a")
+					x.receiveDeadAndWait("x", i, "a")
 				}
 			}
 			require.Equal(t, StateDead, c.find("x").state())
@@ -245,7 +245,7 @@ func TestAccusationOutsideWindowDoesNotBlockJoin(t *testing.T) {
 		for _, state := range []NodeStateType{StateSuspect, StateDead, StateLeft} {
 			c := newTestCore(t)
 			c.addMembers("x")
-			c.receiveDead("x", 1, "a")
+			c.receiveDeadAndWait("x", 1, "a")
 			c.receiveAccusation(state, "x", incarnation)
 			require.Equal(t, "dead@1", c.view("x"), "accusation %s@%d", state, incarnation)
 			c.receiveAlive("x", 2)
@@ -261,7 +261,7 @@ func TestAccusationOutsideWindowDoesNotBlockJoin(t *testing.T) {
 	}
 	c := newTestCore(t)
 	c.tombstones.put(c.rng, &tombstone{member: &member{node: testNode("x", StateDead), incarnation: 5, stateChangedAt: c.now}})
-	c.receiveDead("x", 1<<30, "a")
+	c.receiveDeadAndWait("x", 1<<30, "a")
 	c.receiveAlive("x", 2)
 	require.Equal(t, "unknown", c.view("x"), "an accusation outside the window does not replace the tombstone")
 }
@@ -293,7 +293,7 @@ func TestTombstoneIsNotRenewedByStaleAlive(t *testing.T) {
 	c.receiveAlive("x", 3)
 	c.receiveAlive("x", 4)
 	require.Equal(t, c.now, c.find("x").knownSince(), "the node is known since its return")
-	c.receiveDead("x", 4, "a")
+	c.receiveDeadAndWait("x", 4, "a")
 	c.now = c.now.add(time.Hour)
 	c.reap(c.now)
 	c.now = c.now.add(23 * time.Hour)
