@@ -135,9 +135,6 @@ func partition(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		group, others := c.pick(count)
 		c.setReachable(func(i, j int) bool { return slices.Contains(group, i) == slices.Contains(group, j) })
-		if count > 1 { // an isolated node does not gossip deaths
-			c.recordPartition(d)
-		}
 		c.filterFor(d, matchFrames(group, others)+"drop", matchFrames(others, group)+"drop")
 		c.setReachable(func(int, int) bool { return true })
 	}

@@ -15,19 +15,10 @@ import (
 // counts as a false positive. An earlier report may stem from a previous, real failure.
 const gracePeriod = 2 * time.Second
 
-// shortPartition is the duration below which a partition can end before each side suspects all
-// nodes of the other side. A dead message from an unsuspected node can then cross over, and make the
-// receiving side briefly remove one of its own members. See "Trusted accusers" in
-// docs/reference/protocol.md.
-const shortPartition = 15 * time.Second
-
 // A FalsePositive is a node's report that a running and reachable peer has died.
 type FalsePositive struct {
 	At                time.Time
 	Observer, Subject int
-	// Excused is true within gracePeriod of the end of a short partition. The report is counted,
-	// but does not miss a goal.
-	Excused bool
 }
 
 // groundTruth records the true state of a cluster and compares the nodes' events with it.
@@ -37,8 +28,6 @@ type groundTruth struct {
 	// reachableSince holds, for each pair of nodes, the time since which they have been able to
 	// reach each other by any path.
 	reachableSince [][]time.Time
-	// shortPartitionEndsAt is the end of the latest short partition, which may be in the future.
-	shortPartitionEndsAt time.Time
 
 	// deathReports maps a node's name to the observers that have reported it gone since the last
 	// call of takeDeathReports.
@@ -77,15 +66,6 @@ func (a *groundTruth) setReachable(can func(i, j int) bool) {
 				row[j] = time.Now()
 			}
 		}
-	}
-}
-
-// recordPartition records that a partition begins now and lasts for d.
-func (a *groundTruth) recordPartition(d time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if d < shortPartition {
-		a.shortPartitionEndsAt = time.Now().Add(d)
 	}
 }
 
@@ -144,11 +124,7 @@ func (a *groundTruth) countDeath(observer, subject int, address string) {
 	}
 	// A report about a former address is correct, because the process there did die.
 	if address == s.address && isPastGracePeriod(s.runningSince) && isPastGracePeriod(a.reachableSince[observer][subject]) {
-		sinceHealing := time.Since(a.shortPartitionEndsAt)
-		a.falsePositives = append(a.falsePositives, FalsePositive{
-			At: time.Now(), Observer: observer, Subject: subject,
-			Excused: sinceHealing >= 0 && sinceHealing <= gracePeriod,
-		})
+		a.falsePositives = append(a.falsePositives, FalsePositive{At: time.Now(), Observer: observer, Subject: subject})
 	}
 }
 

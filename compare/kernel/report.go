@@ -60,8 +60,8 @@ func (r Result) MissedGoals() []string {
 			misses = append(misses, fmt.Sprintf(format, args...))
 		}
 	}
-	if i := slices.IndexFunc(o.FalsePositives, func(p FalsePositive) bool { return !p.Excused }); i >= 0 {
-		first := o.FalsePositives[i]
+	if len(o.FalsePositives) > 0 {
+		first := o.FalsePositives[0]
 		misses = append(misses, fmt.Sprintf("%d false positives; at %s, %s reported %s",
 			len(o.FalsePositives), first.At.Format(time.TimeOnly), nodeName(first.Observer), nodeName(first.Subject)))
 	}
@@ -195,15 +195,14 @@ func usageTable(results []Result) string {
 const goals = `
 ## Goals
 
-There are no false positives, except in the %.0f seconds after a partition that lasted less than %.0f
-seconds. The cluster converges within %.0f seconds of the last fault, and no process leaks memory,
-goroutines or files.
+There are no false positives, the cluster converges within %.0f seconds of the last fault, and no
+process leaks memory, goroutines or files.
 
 `
 
 // writeMissedGoals lists the missed goals, and the faults that this machine cannot inject.
 func writeMissedGoals(page *strings.Builder, results []Result) {
-	fmt.Fprintf(page, goals, gracePeriod.Seconds(), shortPartition.Seconds(), maxConvergenceTime.Seconds())
+	fmt.Fprintf(page, goals, maxConvergenceTime.Seconds())
 	missed := false
 	for _, r := range results {
 		for _, miss := range r.MissedGoals() {
