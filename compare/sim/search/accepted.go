@@ -90,7 +90,9 @@ var costs = []cost{
 	},
 	{
 		situation: "A partition of two dskit nodes",
-		applies:   func(p Plan, su *Setup) bool { return su.Host == hostDskit && su.Nodes == 2 && p.hasStep(stepPartition) },
+		applies: func(p Plan, su *Setup) bool {
+			return su.Host == hostDskit && su.Nodes == 2 && p.hasStep(stepPartition, stepPartitionUntilDeath)
+		},
 		metrics:   []Metric{metricSpread},
 		maxExcess: 10,
 	},

@@ -22,6 +22,9 @@ const unsound = "Mixed Loss Disorder RoundTrip Config.TCPTimeout "
 const heavy = "App Host Preset Compress Bandwidth Bufferbloat WriteInterval WriteSize MessageSize UpdateInterval " +
 	"LastWrites NotifyMsgDelay "
 
+// busy lists the dimensions whose traffic makes a long run of many nodes expensive.
+const busy = "WriteInterval MessageInterval UpdateInterval PingInterval LastWrites "
+
 var shortPaths = dimension{"RoundTrip", 0.3, "20ms 80ms"}
 
 var aims = []aim{
@@ -110,6 +113,23 @@ var aims = []aim{
 			shortPaths,
 		},
 	},
+	{
+		weight: 4, steps: drawLongIsolation, excluded: unsound + busy + "Nodes Host Preset Bandwidth",
+		dimensions: []dimension{
+			{"Nodes", 1, "16 16 16 24 32"},
+			{"Host", 0.75, "serf"},
+			{"NoReconnect", 1, "true"},
+			shortPaths,
+		},
+	},
+	{
+		weight: 6, steps: drawShortPartitions, excluded: unsound + busy + "Nodes Host Preset Bandwidth",
+		dimensions: []dimension{
+			{"Nodes", 1, "8 16 16 16 24"},
+			{"Host", 0.7, "serf serf custom"},
+			shortPaths,
+		},
+	},
 }
 
 // drawAnySteps returns a few independent steps.
@@ -145,6 +165,29 @@ func drawLongFault(d stepDrawer) []Step {
 		Kind: pick(d.Rand, stepPartition, stepPartition, stepOutage, stepStall),
 		For:  between(d.Rand, 30*time.Second, time.Minute), Node: d.node(), Count: pick(d.Rand, 0, d.setup.Nodes/2),
 	}}
+}
+
+// drawLongIsolation returns an outage that can outlast the node's tombstone, if its peers do not
+// reconnect. The node is then still declaring them dead, and they do not know it when it returns.
+func drawLongIsolation(d stepDrawer) []Step {
+	return []Step{{Kind: stepOutage, For: between(d.Rand, time.Minute, 2*time.Minute), Node: d.node()}}
+}
+
+// drawShortPartitions returns partitions that end at about the time of the first deaths, when each
+// side suspects only some nodes of the other.
+func drawShortPartitions(d stepDrawer) (steps []Step) {
+	const (
+		numPartitions = 3
+		period        = 30 * time.Second
+	)
+	// The same nodes are affected each time, so that guarantee 3 applies to the others throughout.
+	st := Step{Kind: stepPartition, Node: d.node(), Count: pick(d.Rand, 2, d.setup.Nodes/4, d.setup.Nodes/2)}
+	for range numPartitions {
+		st.For = between(d.Rand, 3*time.Second, 15*time.Second)
+		steps = append(steps, st)
+		st.At += period
+	}
+	return steps
 }
 
 // drawPartitionAndJoin returns a partition that outlasts GossipToTheDeadTime, and then one Join across

@@ -59,6 +59,11 @@ func (su *Setup) hasSlowTransport() bool {
 	return su.RoundTrip > 100*time.Millisecond || lagsBehindGossip
 }
 
+// keepsCkitBusy reports whether the transport is ckit's, and the application keeps broadcasting.
+func (su *Setup) keepsCkitBusy() bool {
+	return su.Host == hostCkit && (su.WriteInterval > 0 || su.neverRunsEmpty())
+}
+
 // reconnects reports whether the library reconnects to dead members. Serf does that itself, at its own
 // pace.
 func (su *Setup) reconnects() bool { return su.Host != hostSerf && !su.NoReconnect }
@@ -124,7 +129,7 @@ func (s *simulation) suspicionBound() (time.Duration, bool) {
 	return timeouts + 10*c.ProbeInterval + time.Duration(n)*2*time.Millisecond, shortest > 0 && s.setup.ThirdPreset == ""
 }
 
-// healingBound returns H, the time after the last fault within which all member lists are right.
+// healingBound returns the time after the last fault within which all member lists are right.
 // The caller holds s.mu.
 func (s *simulation) healingBound() time.Duration { return s.detectionBound() + 2*s.pushPullPeriod() }
 

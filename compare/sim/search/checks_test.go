@@ -182,7 +182,7 @@ func addReport(s *simulation, victim *process, at time.Duration) {
 
 func hasVanished(p *process) bool { return p.App.exit == exitVanish }
 
-// Under ckit with constant broadcasts, only a report about a vanished address is excused.
+// Under ckit with constant broadcasts, a late report is excused only if it is about a vanished address.
 func TestAccuracyExcusesOnlyVanishedAddressUnderCkit(t *testing.T) {
 	const plan = "Nodes=4 Host=ckit App=status; restart For=3s Node=2 Count=2 Exit=vanish Return=together"
 	reportAt := func(pick func(p *process) bool) func(*simulation) {
@@ -194,6 +194,31 @@ func TestAccuracyExcusesOnlyVanishedAddressUnderCkit(t *testing.T) {
 	isSuccessor := func(p *process) bool { return p.App.life == 2 }
 	require.Nil(t, verdictAfter(t, plan, checkAccuracy, reportAt(hasVanished)).Violation)
 	require.NotNil(t, verdictAfter(t, plan, checkAccuracy, reportAt(isSuccessor)).Violation)
+}
+
+func TestAccuracyExcusesBlockedSendersOnlyUnderBusyCkit(t *testing.T) {
+	const busy = "Host=ckit App=status"
+	for _, test := range []struct {
+		setup, step string
+		after       time.Duration // the time from the start of the step to the report
+		isExcused   bool
+	}{
+		{busy, "stop Exit=vanish", 40 * time.Second, true},
+		{busy, "outage For=30s", 40 * time.Second, true},
+		{busy, "stop Exit=vanish", 130 * time.Second, false},
+		{busy, "stop Exit=crash", 40 * time.Second, false},
+		{busy, "outage For=4s", 40 * time.Second, false},
+		{"Host=ckit", "stop Exit=vanish", 40 * time.Second, false},
+		{"Host=dskit App=status", "stop Exit=vanish", 40 * time.Second, false},
+	} {
+		plan := fmt.Sprintf("Nodes=3 %s; %s Node=2; wait For=130s", test.setup, test.step)
+		verdict := verdictAfter(t, plan, checkAccuracy, func(s *simulation) {
+			isStep := func(f *fault) bool { return f.number == 2 && !f.isFirst }
+			stepFault := s.history.faults[slices.IndexFunc(s.history.faults, isStep)]
+			addReport(s, s.processes[1], stepFault.from+test.after)
+		})
+		require.Equal(t, test.isExcused, verdict.Violation == nil, "%+v", test)
+	}
 }
 
 func TestAccuracyDoesNotExcuseReportBeforeHostVanishes(t *testing.T) {
@@ -218,20 +243,38 @@ func TestAccuracyExcusesForgetOnlyUntilMerge(t *testing.T) {
 	require.NotNil(t, verdictAfter(t, plan, checkAccuracy, reportAfterJoin(30*time.Second)).Violation)
 }
 
-// Without reconnecting, a report is excused only right after a fault that has outlasted a tombstone.
-func TestAccuracyExcusesReturnOnlyOfUnknownNode(t *testing.T) {
-	isExcused := func(setup, step string, sinceEnd time.Duration) bool {
-		plan := fmt.Sprintf("Nodes=4 %s; %s Node=3 Count=1; wait For=120s", setup, step)
-		return verdictAfter(t, plan, checkAccuracy, func(s *simulation) {
-			isStep := func(f *fault) bool { return f.class != absence }
-			stepFault := s.history.faults[slices.IndexFunc(s.history.faults, isStep)]
-			addReport(s, s.processes[1], stepFault.to+sinceEnd)
-		}).Violation == nil
+// The side that a fault does not affect is covered by guarantee 3, also right after the fault.
+func TestAccuracyAppliesAfterIsolationAndPartition(t *testing.T) {
+	for _, plan := range []string{
+		"Nodes=4 Host=serf; outage For=80s Node=3",
+		"Nodes=4; partition For=6s Node=2 Count=2",
+		"Nodes=4; partition-until-death Node=2 Count=2",
+	} {
+		verdict := verdictAfter(t, plan, checkAccuracy, func(s *simulation) {
+			addReport(s, s.processes[1], stepFaults(s)[0].to+time.Second)
+		})
+		require.NotNil(t, verdict.Violation, plan)
 	}
-	require.True(t, isExcused("Host=serf", "partition For=80s", time.Second))
-	require.False(t, isExcused("Host=serf", "partition For=80s", -time.Second), "during the fault")
-	require.False(t, isExcused("Host=serf", "partition For=80s", 5*time.Second), "later")
-	require.False(t, isExcused("Host=serf", "partition For=62s", time.Second), "the tombstone still exists")
-	require.False(t, isExcused("Host=serf", "block-packets For=80s", time.Second), "no node was dead")
-	require.False(t, isExcused("", "partition For=80s", time.Second), "with reconnecting")
+}
+
+func TestPartitionUntilDeathEndsWithEachDeath(t *testing.T) {
+	verdictAfter(t, "Nodes=4; partition-until-death For=1s Node=2 Count=2 Items=2 Delay=20s", checkAccuracy, func(s *simulation) {
+		faults := stepFaults(s)
+		require.Len(t, faults, 4, "two partitions of two nodes")
+		for _, f := range faults {
+			isReportedOnFarSide := func(d death) bool { return d.observer.Number >= 2 && d.at >= f.from }
+			firstAt := never
+			for _, d := range s.deaths() {
+				if isReportedOnFarSide(d) {
+					firstAt = min(firstAt, d.at)
+				}
+			}
+			require.True(t, span{firstAt, firstAt + 20*time.Millisecond}.contains(f.to), "%s, %s", firstAt, f.to)
+		}
+	})
+}
+
+// stepFaults returns the faults of a run, except for the absences.
+func stepFaults(s *simulation) []*fault {
+	return slices.DeleteFunc(slices.Clone(s.history.faults), func(f *fault) bool { return f.class == absence })
 }

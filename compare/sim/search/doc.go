@@ -24,7 +24,54 @@
 //
 // Probes and gossip are random, so the time bounds and accuracy hold only with high probability. A
 // search can ignore such a violation unless it recurs in replays. Any other violation, such as lost
-// data, counts the first time.
+// data, counts the first time. On the corpus, and in a search without the baseline commit, to recur
+// means to occur three more times before three replays in a row pass.
+//
+// # Known limits and regressions
+//
+// Among thousands of new plans, a few find a limit that the library has had all along. A search can
+// tell those from regressions by replaying the plan with the working tree and with the baseline
+// commit. It never does so for the corpus, where a violation fails whichever version has it.
+//
+// Each violated check is judged by itself, including those that only the replays violate. A
+// violation with the baseline counts if it is of the same check, except that one that may be due to
+// chance never excuses one that cannot be. Both versions replay the plan up to 100 times, or until
+// the baseline has had the violation 20 times. The first of these rules that applies decides:
+//
+//  1. As soon as the working tree has the violation more often by 3.5 standard errors, it is a
+//     regression, and fails the search. That takes at least seven replays.
+//  2. If the baseline has had the violation, it is a known limit, and is only reported.
+//  3. If it may be due to chance, and has recurred fewer than three times, it is only reported.
+//  4. The baseline continues, up to 400 replays in all. If it has the violation in one of them, that
+//     is a known limit. Otherwise it is a regression.
+//
+// The table gives the probability that a violation fails the search once a plan has found it. It is
+// computed from these rules, for independent replays.
+//
+//	Share of the runs with the violation    Probability of a failure
+//	Baseline        Working tree            Time bound or accuracy    Any other violation
+//	2 to 100 %      the same                at most 0.3 %             at most 0.3 %
+//	1 %             the same                0.1 %                     2 %
+//	0.1 %           the same                0.01 %                    67 %
+//	0               1 %                     8 %                       100 %
+//	0               3 %                     58 %                      100 %
+//	0               10 % or more            at least 99.8 %           100 %
+//	1 %             10 %                    17 %                      17 %
+//	1 %             20 %                    92 %                      92 %
+//	10 %            20 %                    9 %                       9 %
+//	10 %            30 %                    61 %                      61 %
+//	10 %            50 %                    99.9 %                    99.9 %
+//	50 %            100 %                   96 %                      96 %
+//	80 %            100 %                   4 %                       4 %
+//
+// A single plan can therefore miss a new violation of a time bound or of accuracy that is very rare,
+// and an old violation that has become only two or three times as frequent. It also misses a new
+// cause for a check that the baseline nearly always fails in that plan, and a violation that has
+// become larger but not more frequent. Other plans can still find such a regression. Conversely, an
+// old loss of data that takes hundreds of runs to recur can fail the search without any change.
+//
+// After ten failures, a search no longer replays with the baseline, so the further violations that
+// it prints can include known limits.
 //
 // # Comparisons
 //

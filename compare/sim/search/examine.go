@@ -13,6 +13,10 @@ type Examiner struct {
 	Baselines []Version
 	// MustRecur makes Examine replay the violations that may be due to chance; see Finding.IsRare.
 	MustRecur bool
+	// AcceptsKnownLimits makes Examine replay every violation of a random plan with both the subject
+	// and the baseline commit; see Finding.IsKnownLimit. For those plans, it takes the place of
+	// MustRecur.
+	AcceptsKnownLimits bool
 	// Run runs a job, and returns an error if it panics, hangs or leaks goroutines.
 	Run func(Job) (Outcome, error)
 
@@ -27,6 +31,9 @@ type Finding struct {
 	Check  Check
 	Metric Metric // empty unless the check is a comparison
 	IsRare bool   // the violation may be due to chance, and did not recur in enough replays
+
+	IsKnownLimit bool    // the baseline commit has the violation too, and not clearly less often
+	Replays      Replays // zero unless the plan was replayed with the baseline commit
 }
 
 // IsFailure reports whether the finding fails a search. A few of every hundred random plans are
@@ -35,7 +42,12 @@ func (f Finding) IsFailure() bool {
 	if f.Check.IsComparison() {
 		return f.Plan.IsFromCorpus
 	}
-	return !f.IsRare
+	return !f.IsRare && !f.IsKnownLimit
+}
+
+// isSameKind reports whether two findings violate the same check, and weigh the same.
+func (f Finding) isSameKind(other Finding) bool {
+	return f.Check == other.Check && f.MayBeChance == other.MayBeChance
 }
 
 // comparisonChecks maps each baseline to its check.
@@ -72,6 +84,9 @@ func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
 	var worse []Finding
 	for _, baseline := range e.Baselines {
 		worse = append(worse, e.compare(comparison{plan, baseline}, outcome, seed)...)
+	}
+	if e.AcceptsKnownLimits && !plan.IsFromCorpus {
+		return outcome, append(e.findRegressions(plan, outcome), worse...)
 	}
 	isRare := make(map[Check]bool)
 	for _, f := range outcome.findings(plan) {
@@ -140,17 +155,23 @@ func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings
 	return findings
 }
 
-// runSubject runs a job with the subject. A run that fails violates checkCompletes.
+// runSubject runs a job with the subject, and counts the run.
 func (e *Examiner) runSubject(j Job) Outcome {
-	j.Subject = e.Subject
+	outcome := e.runWith(e.Subject, j)
+	e.NumRuns++
+	e.NodeTime += outcome.NodeTime
+	return outcome
+}
+
+// runWith runs a job with a version. A run that fails violates checkCompletes.
+func (e *Examiner) runWith(version Version, j Job) Outcome {
+	j.Subject = version
 	outcome, err := e.Run(j)
 	if err != nil {
 		outcome = newOutcome()
 		outcome.verdict(checkCompletes).add(Violation{Description: err.Error(), Seed: j.Seed})
 	}
 	outcome.verdict(checkCompletes).CouldFail = true
-	e.NumRuns++
-	e.NodeTime += outcome.NodeTime
 	return outcome
 }
 
@@ -181,7 +202,7 @@ func (ps *pairSeries) at(index int) (pair, error) {
 func (e *Examiner) Reproduce(f Finding, plan Plan, numRuns int) (Finding, bool) {
 	for range numRuns {
 		for _, again := range e.runSubject(Job{Plan: plan, Seed: f.Seed}).findings(plan) {
-			if again.Check == f.Check && again.MayBeChance == f.MayBeChance {
+			if again.isSameKind(f) {
 				return again, true
 			}
 		}

@@ -41,10 +41,10 @@ type Step struct {
 	Node  int // the first affected node, modulo the number of nodes
 	Count int // the number of affected nodes, if above 1
 
-	Items  int           // the number of writes, messages or visitors
+	Items  int           // the number of writes, messages, visitors or partitions
 	Size   int           // the size of each write, in bytes
 	Share  float64       // the fraction of packets, nodes or names that a fault affects
-	Delay  time.Duration // the duration of each callback, or the timeout of Leave
+	Delay  time.Duration // the duration of each callback, the timeout of Leave, or the time between partitions
 	Exit   Exit
 	Return Return
 }

@@ -41,6 +41,8 @@ const (
 	stepReplay        StepKind = "replay"
 	stepMutate        StepKind = "mutate"
 
+	stepPartitionUntilDeath StepKind = "partition-until-death"
+
 	stepForgeAccusations StepKind = "forge-accusations"
 	stepForgeIdentities  StepKind = "forge-identities"
 	stepForgeNodes       StepKind = "forge-nodes"
@@ -68,6 +70,7 @@ func stepKinds() []stepKind {
 	return []stepKind{
 		{stepOutage, 12, nil, drawOutage, sim.outage},
 		{stepPartition, 4, nil, drawGroupFault, sim.partition},
+		{stepPartitionUntilDeath, 1, nil, drawGroupFault, sim.partitionUntilDeath},
 		{"loss", 2, nil, drawLoss, sim.networkLoss},
 		{"lossy", 1, nil, drawLoss, sim.nodeLoss},
 		{stepDeaf, 1, nil, drawFault, sim.deafen},

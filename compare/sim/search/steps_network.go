@@ -3,6 +3,7 @@ package search
 // This file implements the faults of networks and hosts. Each lasts for Step.For.
 
 import (
+	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/cluster"
@@ -29,7 +30,28 @@ func (s *simulation) beginOutage(numbers ...int) (end func()) {
 }
 
 // partition separates the affected nodes from the others, even if they restart in the meantime.
-func (s *simulation) partition(st Step) {
+func (s *simulation) partition(st Step) { s.partitionWhile(st, func() bool { return false }) }
+
+// partitionUntilDeath is like partition, but lasts beyond Step.For until an affected node reports a
+// member as gone, at most for another maximum suspicion timeout. The dead message is then still in
+// gossip, and crosses to the side on which its subject was always reachable. The step makes
+// Step.Items such partitions, and at least one, with Step.Delay between them.
+func (s *simulation) partitionUntilDeath(st Step) {
+	for i := range max(1, st.Items) {
+		if i > 0 {
+			time.Sleep(st.Delay)
+		}
+		dueAt := s.Net.Now() + st.For
+		s.partitionWhile(st, func() bool {
+			return s.Net.Now() < dueAt+s.setup.maxSuspicion() && !s.hasReportedGone(s.numbers(st), dueAt)
+		})
+	}
+}
+
+// partitionWhile separates the affected nodes from the others for Step.For, and then for as long as
+// continues returns true.
+func (s *simulation) partitionWhile(st Step, continues func() bool) {
+	const pollInterval = 20 * time.Millisecond
 	numbers := s.numbers(st)
 	defer s.history.beginFault(disturbance, numbers...)()
 	side := 1 + s.firstNumber(st)
@@ -37,7 +59,21 @@ func (s *simulation) partition(st Step) {
 		s.Separate(side, numbers...)
 		time.Sleep(min(time.Until(end), time.Second))
 	}
+	for continues() {
+		s.Separate(side, numbers...)
+		time.Sleep(pollInterval)
+	}
 	s.Separate(0, numbers...)
+}
+
+// hasReportedGone reports whether one of some nodes has reported a member as gone since a time.
+func (s *simulation) hasReportedGone(numbers []int, since time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isReport := func(e event) bool { return e.kind == "leave" && e.at >= since }
+	return slices.ContainsFunc(s.processes, func(p *process) bool {
+		return slices.Contains(numbers, p.Number) && slices.ContainsFunc(p.App.events, isReport)
+	})
 }
 
 // stall holds the traffic of the affected nodes, whose hosts keep accepting connections. With

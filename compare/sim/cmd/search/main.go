@@ -12,6 +12,11 @@
 // The exit status is 1 if a check is violated, if a plan of the corpus is worse than with another
 // version, or if a check could have failed in too few plans. A random plan that is worse than with
 // another version is only reported.
+//
+// With -recur, a violation that may be due to chance has to recur in replays. If -against includes
+// the baseline commit, as it does by default, a random plan that violates a check is also replayed
+// with that commit. A violation that the baseline has about as often is reported on a line that
+// begins with KNOWN LIMIT, and does not affect the exit status.
 package main
 
 import (
@@ -79,7 +84,8 @@ func parseFlags() *options {
 		return nil
 	})
 	flag.DurationVar(&o.shrinkTimeout, "shrink", time.Minute, "`time` for shrinking the first violation of each kind")
-	flag.BoolVar(&o.mustRecur, "recur", false, "fail for a violation of a time bound or of accuracy only if it recurs")
+	flag.BoolVar(&o.mustRecur, "recur", false, "fail for a violation of a time bound or of accuracy only if it recurs,\n"+
+		"and do not fail for a violation in a random plan that the baseline commit has too, if -against includes it")
 	flag.BoolVar(&o.failsFast, "failfast", false, "stop at the first failure")
 	report.OutVar(&o.out, "write the summary to this `directory`")
 

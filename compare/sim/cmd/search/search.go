@@ -33,7 +33,8 @@ type searcher struct {
 	summary     summary
 	hasFailed   map[search.Check]bool
 	numFailures int
-	notes       []string // the findings that are not failures
+	knownLimits []string // the violations that the baseline commit has too
+	notes       []string // the other findings that are not failures
 }
 
 // search examines the plans of the corpus and of the seeds.
@@ -93,6 +94,15 @@ func (s *searcher) isAborted() bool {
 	return s.failsFast && s.numFailures > 0
 }
 
+// acceptsKnownLimits reports whether the violations of the next plan are compared with the baseline
+// commit. That takes hundreds of runs, so it stops once the search has clearly failed.
+func (s *searcher) acceptsKnownLimits() bool {
+	const maxFailures = 10
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mustRecur && slices.Contains(s.baselines, search.Released) && s.numFailures < maxFailures
+}
+
 // work examines plans on one worker process.
 func (s *searcher) work(tasks <-chan task) {
 	e, stop := s.newExaminer("")
@@ -102,6 +112,7 @@ func (s *searcher) work(tasks <-chan task) {
 		if !s.isWanted(t.plan) {
 			continue
 		}
+		e.AcceptsKnownLimits = s.acceptsKnownLimits()
 		for _, f := range s.examine(e, t) {
 			s.report(e, t, f)
 		}
@@ -126,6 +137,14 @@ func (s *searcher) examine(e *search.Examiner, t task) []search.Finding {
 // report records and prints a finding, with the command that replays it. It shrinks the first
 // random plan that fails each check.
 func (s *searcher) report(e *search.Examiner, t task, f search.Finding) {
+	replays := ""
+	if f.Replays != (search.Replays{}) {
+		replays = fmt.Sprintf(" (in %s)", f.Replays)
+	}
+	if f.IsKnownLimit {
+		s.record(&s.knownLimits, "KNOWN LIMIT: "+s.describe(t, f, replays))
+		return
+	}
 	if !f.IsFailure() {
 		s.note(t, f)
 		return
@@ -134,7 +153,14 @@ func (s *searcher) report(e *search.Examiner, t task, f search.Finding) {
 	if isFirst && !t.plan.IsFromCorpus {
 		f = s.shrink(e, f)
 	}
-	fmt.Printf("%s violates %q: %s\n  %s\n", t.name, f.Check, f.Description, s.replayCommand(f))
+	fmt.Print(s.describe(t, f, replays))
+}
+
+// describe returns a line about a violation, and a line with the command that replays it. The rest
+// of a longer description, such as the stacks of a panic, follows those.
+func (s *searcher) describe(t task, f search.Finding, replays string) string {
+	first, rest, _ := strings.Cut(strings.TrimSpace(f.Description)+"\n", "\n")
+	return fmt.Sprintf("%s violates %q%s: %s\n  %s\n%s", t.name, f.Check, replays, first, s.replayCommand(f), rest)
 }
 
 // note records and prints a finding that does not fail the search.
@@ -143,11 +169,15 @@ func (s *searcher) note(t task, f search.Finding) {
 	if f.IsRare {
 		result = fmt.Sprintf("failed %q, but its replays rarely do:", f.Check)
 	}
-	note := fmt.Sprintf("- %s %s %s\n    %s\n", t.name, result, f.Description, s.replayCommand(f))
-	fmt.Print(note)
+	s.record(&s.notes, fmt.Sprintf("- %s %s %s\n    %s\n", t.name, result, f.Description, s.replayCommand(f)))
+}
+
+// record prints a report, and adds it to a list for the summary.
+func (s *searcher) record(list *[]string, text string) {
+	fmt.Print(text)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.notes = append(s.notes, note)
+	*list = append(*list, text)
 }
 
 // recordFailure counts a finding, and reports whether it is the first of its check.
@@ -195,7 +225,8 @@ func (s *searcher) finish() error {
 	if !s.isAborted() && s.summary.numPlans > 0 {
 		errs = append(errs, s.writeSummary())
 	}
-	fmt.Printf("Failures: %d. Other findings, on the lines that begin with a dash: %d.\n", s.numFailures, len(s.notes))
+	fmt.Printf("Failures: %d. Known limits: %d. Other findings, on the lines that begin with a dash: %d.\n",
+		s.numFailures, len(s.knownLimits), len(s.notes))
 	return errors.Join(errs...)
 }
 
@@ -205,8 +236,9 @@ func (s *searcher) writeSummary() error {
 	checks := search.RandomPlanChecks(s.baselines)
 	text := s.summary.tables(checks)
 	if s.out != "" {
+		slices.Sort(s.knownLimits)
 		slices.Sort(s.notes)
-		text = report.Provenance(s.searchCommand()) + "\n" + text + "\n" + strings.Join(s.notes, "")
+		text = report.Provenance(s.searchCommand()) + "\n" + text + "\n" + strings.Join(slices.Concat(s.knownLimits, s.notes), "")
 	}
 	err := report.Write(s.out, "search.txt", text)
 	if len(s.only) == 0 {
@@ -218,8 +250,15 @@ func (s *searcher) writeSummary() error {
 // searchCommand returns the command that repeats the search.
 func (s *searcher) searchCommand() string {
 	command := fmt.Sprintf("make search FIRST=%d N=%d", s.first, s.summary.numPlans)
+	var flags []string
 	if len(s.baselines) == 0 {
-		command += " FLAGS='-against none'"
+		flags = append(flags, "-against none")
+	}
+	if s.mustRecur {
+		flags = append(flags, "-recur")
+	}
+	if len(flags) > 0 {
+		command += fmt.Sprintf(" FLAGS='%s'", strings.Join(flags, " "))
 	}
 	return command
 }
