@@ -12,7 +12,9 @@ permissions:
   contents: read
 
 env:
-  GO_VERSION: "1.26" # the modules in compare/ and monitoring/ need a newer Go than the library
+  # The modules in compare/ and monitoring/ need a newer Go than the library. The version is exact, so
+  # that a new release of Go cannot change a result, such as the size of a binary, without a commit.
+  GO_VERSION: "1.26.8"
 
 jobs:
   run:
@@ -74,11 +76,11 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.list-parts.outputs.parts) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 240 # twice the MINUTES of .ci/nightly
     env:
       PART: ${{ matrix.part }}
       # These parts use network namespaces, except "modules", which needs apt-get to download promtool.
-      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "modules", "simulations", "oldest", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "modules", "simulations", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
     steps:
       - uses: actions/checkout@v7
         with:

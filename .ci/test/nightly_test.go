@@ -1,0 +1,65 @@
+package test
+
+// This file tests the report of .ci/nightly, and the parts whose logic is in the scripts.
+
+import (
+	"strings"
+	"testing"
+)
+
+// nightly runs parts of .ci/nightly. The stand-in is not called for go version.
+func nightly(t *testing.T, standIn string, parts ...string) (output string, passed bool) {
+	t.Helper()
+	return runScript(t, "[ $1 != version ] || exit 0\n"+standIn, "nightly", parts...)
+}
+
+// The plan is longer than the lines of an excerpt may be.
+var replay = "  go run ./sim/cmd/search -seed 7 -plan 'Nodes=3" + strings.Repeat("; outage For=2.5s", 20) + "'\n"
+
+const knownLimit = "KNOWN LIMIT: seed 7 violates accuracy at 5% loss\n"
+
+func TestNightlyReportsKnownLimitFirstAndPasses(t *testing.T) {
+	t.Setenv("GITHUB_ACTIONS", "true")
+	output, passed := nightly(t, printing(knownLimit+replay+"summary\n"), "search")
+	if !passed {
+		t.Errorf("the run failed:\n%s", output)
+	}
+	requireInOrder(t, output, "\n::warning title=Nightly finding::KNOWN LIMIT: seed 7 violates accuracy at 5%25 loss%0A"+replay,
+		"# Nightly run", "## Read first", knownLimit+replay, "## search: passed", "0 of 1 parts failed")
+}
+
+func TestNightlyKeepsKnownLimitsApartFromFailures(t *testing.T) {
+	violation := "seed 8 violates completeness\n" + strings.Replace(replay, "7", "8", 1)
+	output, passed := nightly(t, printing(knownLimit+replay+violation)+"exit 1\n", "search")
+	if passed {
+		t.Errorf("the run passed:\n%s", output)
+	}
+	requireInOrder(t, output, knownLimit+replay+"```", "## search: FAILED", "```\n"+violation+"```")
+}
+
+func TestNightlyReportsCrashOfRaceDetectorFirstAndPasses(t *testing.T) {
+	const onlyWithRace = `case "$*" in *-list*) echo TestJoin; exit ;; *-race* | interop) ;; *) exit ;; esac` + "\n"
+	t.Setenv("COUNT", "1")
+	for _, part := range []string{"stress", "interop"} {
+		output, passed := nightly(t, onlyWithRace+failingTimes(1, fault+aFails), "lint", part)
+		if !passed {
+			t.Errorf("the run failed:\n%s", output)
+		}
+		requireInOrder(t, output, "## Read first", "RACE DETECTOR CRASH in example.com/a", "## lint", "## "+part+": passed")
+	}
+}
+
+func TestNightlyStressEndsWhenTimeIsUp(t *testing.T) {
+	t.Setenv("COUNT", "5")
+	for minutes, want := range map[string]string{"0": "1 of 5 runs", "120": "5 of 5 runs"} {
+		t.Setenv("MINUTES", minutes)
+		output, _ := nightly(t, "echo TestJoin\n", "stress")
+		requireInOrder(t, output, "## stress: passed", want)
+	}
+}
+
+// The part takes the version from the README, so this test fails if the README does not name one.
+func TestNightlyOldestRunsMakeTestWithVersionInREADME(t *testing.T) {
+	output, _ := nightly(t, `echo "$GOTOOLCHAIN ${0##*/} $*"`, "oldest")
+	requireInOrder(t, output, "## oldest: passed", "```\ngo1.", " make test\n")
+}
