@@ -18,7 +18,7 @@ import (
 // precedence:
 //
 //  1. Does the address lead to the node? If not, any response from there is another node's.
-//  2. Did either side reject the other's certificate, key or label? That explains a missing ack too.
+//  2. Did either side reject the other's certificate, key or label? If so, no ack is expected.
 //  3. Which responses are missing? Silence has the most causes, so it is the weakest evidence.
 func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 	d := newNodeDiagnosis(p, nodes)

@@ -96,8 +96,8 @@ func TestCommandsNameLoopbackAddressOfRemoteMember(t *testing.T) {
 	}
 }
 
-// A node that is bound to a loopback address stays unreachable whatever it advertises, so the advice
-// has to begin with BindAddr, however doctor has noticed the address.
+// A node that is bound to a loopback address stays unreachable whatever it advertises, so the
+// advice has to begin with BindAddr, however doctor has noticed the address.
 func TestDoctorAdvisesBindAddrForLoopbackAddress(t *testing.T) {
 	refused := &memberlist.UnreachableError{Err: syscall.ECONNREFUSED}
 	for name, x := range map[string]checkedNode{
