@@ -151,6 +151,32 @@ func TestHeldDeathRemovesBannedMemberThatAcks(t *testing.T) {
 	})
 }
 
+// Nodes with the WAN preset hold the dead message of a node with the LAN preset at every hop, for 3 s
+// each. The message must keep spreading although its accuser leaves in that time, because their own
+// suspicions take 30 s or more.
+func TestHeldDeathSpreadsAfterAccuserHasLeft(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.grow(3)
+		nodes := c.grow(21, func(cfg *memberlist.Config) {
+			wan := memberlist.DefaultWANConfig()
+			cfg.ProbeInterval, cfg.ProbeTimeout = wan.ProbeInterval, wan.ProbeTimeout
+			cfg.SuspicionMult, cfg.GossipInterval = wan.SuspicionMult, wan.GossipInterval
+		})
+		time.Sleep(time.Minute) // until all nodes are trusted as accusers
+		require.NoError(t, nodes[23].Shutdown())
+		hasRemoved := func(m *memberlist.Memberlist) bool { return m.Member("n24") == nil }
+		waitUntil(t, 2*time.Minute, "n24 is dead", func() bool { return slices.ContainsFunc(nodes[:3], hasRemoved) })
+		time.Sleep(time.Second)
+		for _, accuser := range nodes[:3] {
+			go func() { _ = accuser.Close() }()
+		}
+		time.Sleep(20 * time.Second)
+		for _, m := range nodes[3:23] {
+			require.True(t, hasRemoved(m), m.LocalNode().Name)
+		}
+	})
+}
+
 func TestHeldDeathYieldsToForget(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		holder, events := declareBeforeHold(t, c)
