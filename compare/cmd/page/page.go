@@ -133,7 +133,7 @@ func (s section) render(t table) (string, error) {
 	add := func(label string, source []string) {
 		row := []string{label}
 		for _, c := range s.columns {
-			row = append(row, t.cell(source, c.source))
+			row = append(row, omitEqualWorst(t.cell(source, c.source)))
 		}
 		rows = append(rows, row)
 	}

@@ -288,3 +288,15 @@ func TestReadmeTakesItsFiguresFromThePage(t *testing.T) {
 	_, err = updateReadme("# Title\n", page)
 	require.ErrorContains(t, err, "does not have the section")
 }
+
+func TestWorstRunIsOmittedOnlyIfItEqualsTheMedian(t *testing.T) {
+	for cell, want := range map[string]string{
+		"93.0 (93)":       "93.0",
+		"31.5 (31.5) s":   "31.5 s",
+		"84.2 (84.4)":     "84.2 (84.4)",
+		"2 (never) s":     "2 (never) s",
+		"1 (1) → 2 (3) B": "1 (1) → 2 (3) B",
+	} {
+		require.Equal(t, want, omitEqualWorst(cell))
+	}
+}

@@ -34,7 +34,7 @@ const (
 		"absolute difference. [Hostile input](#hostile-input) has its own table, and " +
 		"[Costs](costs.md) lists the differences that matter to users.\n\n" +
 		"The reference is v0.7.0, except for real dskit, where it is Grafana's fork. For the " +
-		"false positives and the convergence after real faults, the rejoining v0.7.0 is a " +
+		"false positives and the convergence after real faults, v0.7.0 with rejoin is a " +
 		"second reference, and its figure follows a slash. Mixed clusters and the tuned " +
 		"v0.7.0 are not compared. *Unsent packets* are the packets that an application's " +
 		"transport drops or cannot deliver in one run."
@@ -50,7 +50,7 @@ var sections = []section{
 			"namespace, and hits the same nodes with every library. Each figure comes from a " +
 			"single run, and a time can differ by many seconds in another run.\n\n" +
 			"Every node joins three seeds when it starts. Many applications also rejoin their " +
-			"seeds periodically, so the *rejoining* columns show a v0.7.0 whose nodes do that " +
+			"seeds periodically, so the columns *with rejoin* show v0.7.0 with nodes that do so " +
 			"every 30 s, each at a random offset. Neither v0.7.0 cluster sets " +
 			"`DeadNodeReclaimTime`, so both reject a member that restarts at a new address. The " +
 			"table does not cover applications that have their own loop for reconnecting to " +
@@ -61,10 +61,10 @@ var sections = []section{
 		file: "kernel.txt",
 		columns: []column{
 			{"False positives, v0.7.0", "False positives, v0.7.0"},
-			{"False positives, rejoining", "False positives, v0.7.0 rejoining"},
+			{"False positives, v0.7.0 with rejoin", "False positives, v0.7.0 rejoining"},
 			{"False positives, this library", "False positives, this library"},
 			{"Time to converge, v0.7.0", "Time to converge, v0.7.0"},
-			{"Time to converge, rejoining", "Time to converge, v0.7.0 rejoining"},
+			{"Time to converge, v0.7.0 with rejoin", "Time to converge, v0.7.0 rejoining"},
 			{"Time to converge, this library", "Time to converge, this library"},
 		},
 		summarize: describeTally,
@@ -101,10 +101,10 @@ var sections = []section{
 			{"Mixed", "Mixed"},
 		},
 		rows: []rowSelector{
-			{"128 nodes: time to first detection, median of 125 single crashes", `^One node crashes, .*first detection, median`},
-			{"128 nodes: time to first detection, 99th percentile", `^One node crashes, .*first detection, 99th`},
+			{"128 nodes: time until the first node detects a crash (median of 125 separate crashes)", `^One node crashes, .*first detection, median`},
+			{"128 nodes: time until the first node detects a crash (99th percentile)", `^One node crashes, .*first detection, 99th`},
 			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
-			{"1 of 128 nodes is isolated for 20 s, 5 times: false positives", `^One node is isolated .* 5 times.*\| false positives`},
+			{"128 nodes: total false positives over five isolations of one node, 20 s each", `^One node is isolated .* 5 times.*\| false positives`},
 			{"A random one of 5 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back", `^A random node .*, N=5 \| false positives at the isolated`},
 			{"The same, but a firewall refuses the isolated node's connections: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
 			{"The same with the firewall: wrong member list entries 30 s after the scenario ends", `^A firewall .*, N=5 \| wrong`},
@@ -113,9 +113,9 @@ var sections = []section{
 			{"4 of 5 processes crash simultaneously: time until the survivor has detected all", `^All processes but one crash, N=5 \| time until the survivor`},
 			{"4 of 5 machines fail: time until the survivor has detected all", `^All machines but one fail, N=5 \| time until the survivor`},
 			{"9 of 10 machines fail: time until the survivor has detected all", `^All machines but one fail, N=10 \| time until the survivor`},
-			{"128 nodes, 25% packet loss: packet traffic per node, bytes/s", `^25% packet loss.*\| packet traffic`},
-			{"128 idle nodes: packet traffic per node, bytes/s", `^Idle cluster.*\| packet traffic`},
-			{"128 idle nodes: stream traffic per node, bytes/s", `^Idle cluster.*\| stream traffic`},
+			{"128 nodes, 25% packet loss: UDP traffic per node, bytes/s", `^25% packet loss.*\| packet traffic`},
+			{"128 idle nodes: UDP traffic per node, bytes/s", `^Idle cluster.*\| packet traffic`},
+			{"128 idle nodes: TCP traffic per node, bytes/s", `^Idle cluster.*\| stream traffic`},
 		},
 	},
 	{

@@ -42,8 +42,8 @@ func describeTally(t table) (string, error) {
 			ties++
 		}
 	}
-	return fmt.Sprintf("The table shows some of the recorded faults. In the comparisons with the rejoining "+
-		"v0.7.0, one for each recorded fault, this library wins %d, ties %d and loses %d. %s", wins, ties, losses, tallyCriterion), nil
+	return fmt.Sprintf("The table shows some of the recorded faults. In the comparisons with v0.7.0 "+
+		"with rejoin, one for each recorded fault, this library wins %d, ties %d and loses %d. %s", wins, ties, losses, tallyCriterion), nil
 }
 
 // excessesOverSecondReferences returns by how much each of a row's costs exceeds its second

@@ -26,6 +26,9 @@ var (
 	// amountPattern matches a median, the worst run if that differs, and a unit.
 	amountPattern = regexp.MustCompile(`^×?` + numberPattern + `(?: \(` + numberPattern + `\))?(?: (\S+))?$`)
 
+	// worstPattern matches the worst run within an amount.
+	worstPattern = regexp.MustCompile(` \(` + numberPattern + `\)`)
+
 	// stoppedPattern matches the amount at which an experiment was stopped.
 	stoppedPattern = regexp.MustCompile(`^(> .+, stopped|over .+)$`)
 
@@ -102,6 +105,15 @@ func summarizeRuns(list string) (string, error) {
 		return median, nil
 	}
 	return fmt.Sprintf("%s (%s)", median, worst), nil
+}
+
+// omitEqualWorst removes the worst run from a cell if rounding has made it equal to the median.
+func omitEqualWorst(cell string) string {
+	median, worst, err := parseAmount(cell)
+	if err != nil || median != worst {
+		return cell
+	}
+	return worstPattern.ReplaceAllString(cell, "")
 }
 
 // parseNote returns the cost that a note expresses, which is 0 for a complete success.
