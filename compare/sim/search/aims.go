@@ -174,16 +174,21 @@ func drawLongIsolation(d stepDrawer) []Step {
 }
 
 // drawShortPartitions returns partitions that end at about the time of the first deaths, when each
-// side suspects only some nodes of the other.
+// side suspects only some nodes of the other. A random end rarely falls right after a death, so half
+// of the partitions wait for one.
 func drawShortPartitions(d stepDrawer) (steps []Step) {
 	const (
 		numPartitions = 3
 		period        = 30 * time.Second
 	)
 	// The same nodes are affected each time, so that guarantee 3 applies to the others throughout.
-	st := Step{Kind: stepPartition, Node: d.node(), Count: pick(d.Rand, 2, d.setup.Nodes/4, d.setup.Nodes/2)}
+	st := Step{Node: d.node(), Count: d.setup.Nodes / pick(d.Rand, 2, 2, 4)}
 	for range numPartitions {
-		st.For = between(d.Rand, 3*time.Second, 15*time.Second)
+		st.Kind = pick(d.Rand, stepPartition, stepPartitionUntilDeath)
+		st.For = 3 * time.Second
+		if st.Kind == stepPartition {
+			st.For = between(d.Rand, st.For, 15*time.Second)
+		}
 		steps = append(steps, st)
 		st.At += period
 	}
