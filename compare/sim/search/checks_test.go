@@ -184,11 +184,11 @@ func hasVanished(p *process) bool { return p.App.exit == exitVanish }
 
 // Under ckit with constant broadcasts, a late report is excused only if it is about a vanished address.
 func TestAccuracyExcusesOnlyVanishedAddressUnderCkit(t *testing.T) {
-	const plan = "Nodes=4 Host=ckit App=status; restart For=3s Node=2 Count=2 Exit=vanish Return=together"
+	const plan = "Nodes=4 Host=ckit App=status; restart For=3s Node=2 Count=2 Exit=vanish Return=together; wait For=400s"
 	reportAt := func(pick func(p *process) bool) func(*simulation) {
 		return func(s *simulation) {
 			victim := s.processes[slices.IndexFunc(s.processes, pick)]
-			addReport(s, victim, victim.App.startedAt+200*time.Second)
+			addReport(s, victim, victim.App.startedAt+400*time.Second)
 		}
 	}
 	isSuccessor := func(p *process) bool { return p.App.life == 2 }
@@ -205,13 +205,14 @@ func TestAccuracyExcusesBlockedSendersOnlyUnderBusyCkit(t *testing.T) {
 	}{
 		{busy, "stop Exit=vanish", 40 * time.Second, true},
 		{busy, "outage For=30s", 40 * time.Second, true},
-		{busy, "stop Exit=vanish", 130 * time.Second, false},
+		{busy, "stop Exit=vanish", 310 * time.Second, false},
+		{busy, "outage For=30s", 190 * time.Second, false},
 		{busy, "stop Exit=crash", 40 * time.Second, false},
 		{busy, "outage For=4s", 40 * time.Second, false},
 		{"Host=ckit", "stop Exit=vanish", 40 * time.Second, false},
 		{"Host=dskit App=status", "stop Exit=vanish", 40 * time.Second, false},
 	} {
-		plan := fmt.Sprintf("Nodes=3 %s; %s Node=2; wait For=130s", test.setup, test.step)
+		plan := fmt.Sprintf("Nodes=3 %s; %s Node=2; wait For=%s", test.setup, test.step, test.after)
 		verdict := verdictAfter(t, plan, checkAccuracy, func(s *simulation) {
 			isStep := func(f *fault) bool { return f.number == 2 && !f.isFirst }
 			stepFault := s.history.faults[slices.IndexFunc(s.history.faults, isStep)]
