@@ -101,10 +101,10 @@ var sections = []section{
 			{"Mixed", "Mixed"},
 		},
 		rows: []rowSelector{
-			{"128 nodes: time until the first node detects a crash (median of 125 separate crashes)", `^One node crashes, .*first detection, median`},
+			{"128 nodes: time until the first node detects a crash (median of 125 crashes over all runs)", `^One node crashes, .*first detection, median`},
 			{"128 nodes: time until the first node detects a crash (99th percentile)", `^One node crashes, .*first detection, 99th`},
 			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
-			{"128 nodes: total false positives over five isolations of one node, 20 s each", `^One node is isolated .* 5 times.*\| false positives`},
+			{"128 nodes: false positives in a run that isolates one node five times, for 20 s each", `^One node is isolated .* 5 times.*\| false positives`},
 			{"A random one of 5 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back", `^A random node .*, N=5 \| false positives at the isolated`},
 			{"The same, but a firewall refuses the isolated node's connections: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
 			{"The same with the firewall: wrong member list entries 30 s after the scenario ends", `^A firewall .*, N=5 \| wrong`},

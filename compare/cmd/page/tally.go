@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 // tallyMargin is the difference, in false positives or in seconds, up to which two results tie.
@@ -14,15 +15,15 @@ import (
 const tallyMargin = 1.000000001
 
 // tallyCriterion explains the tally on the page.
-const tallyCriterion = "A comparison is a tie if the times to converge differ by at most 1 s and the false " +
-	"positives by at most one. It is a loss if this library is worse by more than that in " +
+const tallyCriterion = "A result is about the same if the times to converge differ by at most 1 s and the false " +
+	"positives by at most one. It is worse if this library is behind by more than that in " +
 	"either figure, even if it is better in the other. Another run can change the tally, " +
 	"because runs can differ by much more than this margin. The tally includes the " +
 	"restart at new addresses, where the comparison is with a v0.7.0 that rejects those " +
 	"addresses because it does not set `DeadNodeReclaimTime`."
 
 // tallyPhrase matches the tally, on the page and in the README, even if a line break divides it.
-var tallyPhrase = regexp.MustCompile(`wins\s+\d+,\s+ties\s+\d+\s+and\s+loses\s+\d+`)
+var tallyPhrase = regexp.MustCompile(strings.ReplaceAll(`better in \d+, about the same in \d+ and worse in \d+`, " ", `\s+`))
 
 // describeTally returns the sentences that count the rows of the table of real faults, compared
 // with the second references. A row in which a reference has no result is not counted.
@@ -42,8 +43,9 @@ func describeTally(t table) (string, error) {
 			ties++
 		}
 	}
-	return fmt.Sprintf("The table shows some of the recorded faults. In the comparisons with v0.7.0 "+
-		"with rejoin, one for each recorded fault, this library wins %d, ties %d and loses %d. %s", wins, ties, losses, tallyCriterion), nil
+	return fmt.Sprintf("The table shows some of the %d recorded faults. Compared with v0.7.0 with rejoin, this "+
+		"library did better in %d, about the same in %d and worse in %d. %s",
+		len(t.rows), wins, ties, losses, tallyCriterion), nil
 }
 
 // excessesOverSecondReferences returns by how much each of a row's costs exceeds its second

@@ -9,7 +9,11 @@ import (
 )
 
 func TestTallyComparesWithTheRejoiningReference(t *testing.T) {
-	const win, tie, loss = "wins 1, ties 0 and loses 0", "wins 0, ties 1 and loses 0", "wins 0, ties 0 and loses 1"
+	const (
+		win  = "better in 1, about the same in 0 and worse in 0"
+		tie  = "better in 0, about the same in 1 and worse in 0"
+		loss = "better in 0, about the same in 0 and worse in 1"
+	)
 	for row, want := range map[string]string{
 		"| 0 | 2 | 0 | 0.0 s | 0.0 s | 0.0 s |":  win,
 		"| 0 | 0 | 0 | 0.0 s | never | 9.0 s |":  win,
@@ -19,7 +23,7 @@ func TestTallyComparesWithTheRejoiningReference(t *testing.T) {
 		"| 0 | 0 | 2 | never | never | never |":  loss,
 		"| 9 | 9 | 0 | never | 1.0 s | 2.1 s |":  loss,
 		"| 0 | 0 | – | 0.0 s | 0.0 s | – |":      loss,
-		"| 9 | – | 0 | never | – | 0.0 s |":      "wins 0, ties 0 and loses 0",
+		"| 9 | – | 0 | never | – | 0.0 s |":      "better in 0, about the same in 0 and worse in 0",
 	} {
 		files, _, err := readTexts(map[string]string{"kernel.txt": madeAt("abc") + kernelWithFaults("\n| Fault | 1 s "+row+" |\n")})
 		require.NoError(t, err)
@@ -30,10 +34,10 @@ func TestTallyComparesWithTheRejoiningReference(t *testing.T) {
 }
 
 func TestReadmeTakesItsTallyFromThePage(t *testing.T) {
-	const page = "It wins\n4, ties 17 and loses 2 of 23."
-	readme, err := updateReadme(readmeHeading+"In 30 s, it wins 1, ties 1\nand loses 1 by 1 s.", page)
+	const page = "It did better in\n4, about the same in 17 and worse in 2 of 23."
+	readme, err := updateReadme(readmeHeading+"In 30 s, it did better in 1, about the same in 1\nand worse in 1 by 1 s.", page)
 	require.NoError(t, err)
-	require.Equal(t, readmeHeading+"In 30 s, it wins 4, ties 17\nand loses 2 by 1 s.", readme)
+	require.Equal(t, readmeHeading+"In 30 s, it did better in 4, about the same in 17\nand worse in 2 by 1 s.", readme)
 
 	_, err = updateReadme(readmeHeading+"It has 23 wins.", page)
 	require.ErrorContains(t, err, "must both have a tally")
