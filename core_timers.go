@@ -48,8 +48,8 @@ type timer struct {
 	target timerTarget
 }
 
-// timerTarget is the object that a timer belongs to: a *pendingPing, a *suspicion, a *heldDeath or a
-// *heldLeave. core.expireTimers determines what happens when the timer expires.
+// timerTarget is the object that a timer belongs to: a *pendingPing, a *suspicion, a *heldDeath or
+// a *heldLeave. core.expireTimers determines what happens when the timer expires.
 type timerTarget interface {
 	// stale reports whether the target no longer needs its timers.
 	stale() bool

@@ -154,7 +154,8 @@ func TestPaperProbeIgnoresAckOfEarlierPeriod(t *testing.T) {
 // about itself.
 //
 // This library departs from the paper if the member has not been suspect for half of the minimum
-// suspicion timeout. It then holds a peer's dead message for one probe, so that the member can refute.
+// suspicion timeout. It then holds a peer's dead message for one probe, so that the member can
+// refute.
 func TestPaperDeadMessageMarksNodeDeadOrLeft(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		from       string

@@ -29,8 +29,8 @@ func changesWithin(
 	return changes
 }
 
-// Without reconnecting, as under Serf, an isolated node gossips the deaths that it declares, and the
-// members drop its tombstone after twice GossipToTheDeadTime. If it then returns right after
+// Without reconnecting, as under Serf, an isolated node gossips the deaths that it declares, and
+// the members drop its tombstone after twice GossipToTheDeadTime. If it then returns right after
 // declaring a death, they trust it as an unknown accuser.
 func TestHeldDeathProtectsMembersFromReturningNode(t *testing.T) {
 	t.Parallel()
@@ -151,9 +151,9 @@ func TestHeldDeathRemovesBannedMemberThatAcks(t *testing.T) {
 	})
 }
 
-// Nodes with the WAN preset hold the dead message of a node with the LAN preset at every hop, for 3 s
-// each. The message must keep spreading although its accuser leaves in that time, because their own
-// suspicions take 30 s or more.
+// Nodes with the WAN preset hold the dead message of a node with the LAN preset at every hop, for 3
+// s each. The message must keep spreading although its accuser leaves in that time, because their
+// own suspicions take 30 s or more.
 func TestHeldDeathSpreadsAfterAccuserHasLeft(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.grow(3)

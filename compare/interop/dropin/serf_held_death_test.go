@@ -17,7 +17,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// serfStatusOf returns the status of the named member at an agent, or StatusNone if it is not listed.
+// serfStatusOf returns the status of the named member at an agent, or StatusNone if it is not
+// listed.
 func serfStatusOf(agent *serf.Serf, name string) serf.MemberStatus {
 	members := agent.Members()
 	if i := slices.IndexFunc(members, func(m serf.Member) bool { return m.Name == name }); i >= 0 {
@@ -26,9 +27,9 @@ func serfStatusOf(agent *serf.Serf, name string) serf.MemberStatus {
 	return serf.StatusNone
 }
 
-// An operator force-leaves a crashed agent as soon as it is reported as failed. An agent that has just
-// joined is still holding the dead message then, so Serf marks the member as leaving, and relies on
-// the end of the hold to complete the leave.
+// An operator force-leaves a crashed agent as soon as it is reported as failed. An agent that has
+// just joined is still holding the dead message then, so Serf marks the member as leaving, and
+// relies on the end of the hold to complete the leave.
 func TestSerfForceLeaveCompletesAfterHeldDeath(t *testing.T) {
 	if _, ok := reflect.TypeFor[memberlist.Config]().FieldByName("ReconnectInterval"); !ok {
 		t.Skip("hashicorp/memberlist does not hold dead messages")

@@ -174,8 +174,8 @@ func drawLongIsolation(d stepDrawer) []Step {
 }
 
 // drawShortPartitions returns partitions that end at about the time of the first deaths, when each
-// side suspects only some nodes of the other. A random end rarely falls right after a death, so half
-// of the partitions wait for one.
+// side suspects only some nodes of the other. A random end rarely falls right after a death, so
+// half of the partitions wait for one.
 func drawShortPartitions(d stepDrawer) (steps []Step) {
 	const (
 		numPartitions = 3

@@ -64,11 +64,12 @@
 //	50 %            100 %                   96 %                      96 %
 //	80 %            100 %                   4 %                       4 %
 //
-// A single plan can therefore miss a new violation of a time bound or of accuracy that is very rare,
-// and an old violation that has become only two or three times as frequent. It also misses a new
-// cause for a check that the baseline nearly always fails in that plan, and a violation that has
-// become larger but not more frequent. Other plans can still find such a regression. Conversely, an
-// old loss of data that takes hundreds of runs to recur can fail the search without any change.
+// A single plan can therefore miss a new violation of a time bound or of accuracy that is very
+// rare, and an old violation that has become only two or three times as frequent. It also misses a
+// new cause for a check that the baseline nearly always fails in that plan, and a violation that
+// has become larger but not more frequent. Other plans can still find such a regression.
+// Conversely, an old loss of data that takes hundreds of runs to recur can fail the search without
+// any change.
 //
 // After ten failures, a search no longer replays with the baseline, so the further violations that
 // it prints can include known limits.
