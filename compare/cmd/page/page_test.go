@@ -243,7 +243,7 @@ func TestPageShowsARepeatedResultOnlyIfTheOriginalIsNotWorse(t *testing.T) {
 | This library, SuspicionMult 4, ProbeInterval 1s | 1 | 1 | 0 | 0 | 99 |
 `
 	for ours, want := range map[string]string{
-		"95": "128 idle nodes: packet traffic per node, bytes/s | 81 | 95",
+		"95": "128 idle nodes: UDP traffic per node, bytes/s | 81 | 95",
 		"81": "This library, SuspicionMult 4, ProbeInterval 1s: idle packet traffic per node, bytes/s | 80 | 99",
 	} {
 		page, err := pageFor(map[string]string{

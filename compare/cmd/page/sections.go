@@ -90,6 +90,13 @@ var sections = []section{
 			"faulty nodes report themselves, such as an isolated node that declares its peers " +
 			"dead. When all nodes but one fail, no peer can confirm the survivor's suspicions, so " +
 			"detection can take much longer than after a single crash.\n\n" +
+			"The row for Serf uses the [host profile](#inside-applications) of that name. There, " +
+			"this library does not reconnect to dead members, and a model of Serf's reconnect " +
+			"loop runs in all four columns. The tuned nodes rejoin their seeds in addition. Each " +
+			"isolation ends at a random moment, and the next begins a minute after the cluster " +
+			"has converged. The figure is the sum over the five isolations. It counts the reports " +
+			"of the other 63 nodes about each other, so neither the reports by the isolated node " +
+			"nor those about it are included.\n\n" +
 			"The idle nodes have neither user state nor an `AliveDelegate`. With an " +
 			"`AliveDelegate`, this library runs full push/pulls instead of delta syncs, so its " +
 			"stream traffic is as high as that of v0.7.0, [or higher](costs.md).",
@@ -105,6 +112,7 @@ var sections = []section{
 			{"128 nodes: time until the first node detects a crash (99th percentile)", `^One node crashes, .*first detection, 99th`},
 			{"The traffic of 32 of 128 nodes is held for 33 s at a time, for 2 min: false positives", `^The traffic of 32 nodes .* 32.8 s.*at all nodes`},
 			{"128 nodes: false positives in a run that isolates one node five times, for 20 s each", `^One node is isolated .* 5 times.*\| false positives`},
+			{"64 nodes configured as in Serf: false positives among the other nodes in a run that isolates a node five times, for 1 to 2 min each", `^Serf: a random node is isolated .*\| false positives`},
 			{"A random one of 5 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back", `^A random node .*, N=5 \| false positives at the isolated`},
 			{"The same, but a firewall refuses the isolated node's connections: false positives at that node once it is back", `^A firewall .*, N=5 \| false positives at the isolated`},
 			{"The same with the firewall: wrong member list entries 30 s after the scenario ends", `^A firewall .*, N=5 \| wrong`},

@@ -14,17 +14,19 @@ var worseLabels = map[string]string{
 	"4 network interfaces down, 30 s: heap before → after, KiB":                       "4 nodes lose their network interface: largest heap of any process, before → after the fault, KiB",
 
 	// detector.txt
-	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: packet traffic per node, bytes/s",
+	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: UDP traffic per node, bytes/s",
 
-	"All machines but one fail, N=3: time to first detection":                                          "2 of 3 machines fail: time to first detection",
-	"All machines but one fail, N=3: time until the survivor has detected all failures":                "2 of 3 machines fail: time until the survivor has detected all",
-	"All machines but one fail, N=5: time until the survivor has detected all failures":                "4 of 5 machines fail: time until the survivor has detected all",
+	"A random node is isolated for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A random one of 3 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back",
+
 	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
 
-	"Plain UDP: half of the hosts vanish while a round trip takes 1.2 probe intervals, N=40: time until the healthy nodes have removed them all":                      "20 of 40 hosts vanish while round trips take 1.2 s: detection time",
 	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "20 of 40 hosts vanish while the survivors' traffic is held for up to 1.2 s at a time: detection time",
 	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s":   "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
+
+	// search.txt
+	"seed 1798673461, compared with v0.7.0: writes that a member lacks after 30 s, %": "12 dskit nodes with round trips of 1.2 s and 15% packet loss, of which one restarts: writes that a member lacks after 30 s, %",
+	"seed 1798673688, compared with v0.7.0: Ping: failed, %":                          "8 ckit nodes with round trips of 600 ms and a push/pull every second, of which one restarts: failed calls to `Ping`, %",
 
 	// profiles.txt
 	"serf/aged/busy: detection, s":     "1 of 5 Serf processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
