@@ -411,6 +411,8 @@ func TestSeedsAlreadyKnownAreNotContacted(t *testing.T) {
 		require.Empty(t, p.messages)
 
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("witness")}).appendTo(nil))
+		waitUntil(t, time.Second, "p is dead", func() bool { return m.Member("p") == nil })
+		streams.Store(0) // the hold of the dead message has sent a TCP fallback ping
 		time.Sleep(time.Minute)
 		require.InDelta(t, 12, streams.Load(), 2, "a dead seed must be tried by address and by name")
 	})
