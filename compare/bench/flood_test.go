@@ -3,11 +3,13 @@ package bench
 // This file sends floods to a node, and detects when the node has processed them.
 //
 // A flood is a batch of packets with membership messages, most of which have no visible effect. Two
-// marker nodes reveal when all of them have been handled: one is declared dead before the batch and
-// one after it, and each death causes a leave event. The batch is handled between these events
-// whether the node handles messages in arrival order or, like hashicorp/memberlist, newest first,
-// provided that it handles none while the batch is arriving. To ensure that, the markers join
-// first, and the event delegate blocks the node in NotifyJoin until the whole batch has arrived.
+// marker nodes reveal when all of them have been handled: one leaves before the batch and one after
+// it. The batch is handled between their leave events whether the node handles messages in arrival
+// order or, like hashicorp/memberlist, newest first, provided that it handles none while the batch
+// is arriving. To ensure that, the markers join first, and the event delegate blocks the node in
+// NotifyJoin until the whole batch has arrived.
+//
+// The markers leave rather than die, because this library holds a peer's dead message for a probe.
 
 import (
 	"bytes"
@@ -72,9 +74,9 @@ func newFlooder(b *testing.B, n *node) *flooder {
 
 // flood is a batch of packets together with the marker packets that surround it.
 type flood struct {
-	markersAlive, firstMarkerDead, lastMarkerDead *lib.Packet
-	packets                                       []*lib.Packet
-	padding                                       []*lib.Packet
+	markersAlive, firstMarkerLeave, lastMarkerLeave *lib.Packet
+	packets                                         []*lib.Packet
+	padding                                         []*lib.Packet
 }
 
 // prepare creates the marker packets around a batch. It is setup, not work of the node.
@@ -83,10 +85,10 @@ func (f *flooder) prepare(packets []*lib.Packet) flood {
 	b := wire.Member{Name: "marker-b", Addr: []byte{10, 9, 0, 2}, Port: 7946, Incarnation: f.incarnation}
 	f.incarnation++
 	fl := flood{
-		markersAlive:    f.packet(wire.Compound([][]byte{wire.Alive(a), wire.Alive(b)})),
-		firstMarkerDead: f.packet(wire.Dead(a.Name, a.Incarnation, selfName)),
-		lastMarkerDead:  f.packet(wire.Dead(b.Name, b.Incarnation, selfName)),
-		packets:         packets,
+		markersAlive:     f.packet(wire.Compound([][]byte{wire.Alive(a), wire.Alive(b)})),
+		firstMarkerLeave: f.packet(wire.Dead(a.Name, a.Incarnation, a.Name)),
+		lastMarkerLeave:  f.packet(wire.Dead(b.Name, b.Incarnation, b.Name)),
+		packets:          packets,
 	}
 	// Overfill the channel with no-op packets. Once the last one is in the channel, the node has
 	// read every packet before them.
@@ -103,11 +105,11 @@ func (f *flooder) run(fl flood) {
 	in := f.n.transport.packets
 	in <- fl.markersAlive
 	await(f.b, f.n.events.joined, "the markers' join events")
-	in <- fl.firstMarkerDead
+	in <- fl.firstMarkerLeave
 	for _, p := range fl.packets {
 		in <- p
 	}
-	in <- fl.lastMarkerDead
+	in <- fl.lastMarkerLeave
 	for _, p := range fl.padding {
 		in <- p
 	}
