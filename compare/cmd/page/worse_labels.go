@@ -7,11 +7,8 @@ package main
 // must stand alone, because the neighboring rows change with every recording.
 var worseLabels = map[string]string{
 	// kernel.txt
-	"Cluster split in half, 90 s: time to converge":                                   "The cluster is split in half for 90 s: time to converge",
-	"1 node isolated, 90 s: time to converge":                                         "1 node is isolated for 90 s: time to converge",
-	"Packets reordered, with delays of up to 100 ms, 30 s: open files before → after": "Packets are reordered: most open files of any process, before → after the fault",
-	"50% of packets duplicated, 30 s: heap before → after, KiB":                       "Packets are duplicated: largest heap of any process, before → after the fault, KiB",
-	"4 network interfaces down, 30 s: heap before → after, KiB":                       "4 nodes lose their network interface: largest heap of any process, before → after the fault, KiB",
+	"1 node stalled, 40 s: time to converge":  "1 process is stopped (SIGSTOP) for 40 s: time to converge",
+	"1 node isolated, 90 s: time to converge": "1 node is isolated for 90 s: time to converge",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: UDP traffic per node, bytes/s",
