@@ -24,8 +24,8 @@ func replayFailures(t *testing.T, log string, numCurrent, numBaseline int) (outp
 *) %s
 exit 1 ;;
 esac
-cat >"$binary" <<END
-#!/bin/sh
+echo '#!/bin/sh' >"$binary"
+cat >>"$binary" <<END
 [ "\$2 \$5 \$6" = '^TestA$/^slow_\(4_s\)$ -seed 0' ] || exit
 yes '    --- FAIL: TestA/slow_(4_s) (0.01s)' | head -n $count
 END
