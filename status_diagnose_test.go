@@ -450,16 +450,24 @@ func TestStatusNamesBothCausesOfRefusedConnection(t *testing.T) {
 }
 
 // A dial that times out during packet loss does not show a blocked port, even after the loss ends.
+// The loss comes in regular bursts, because random loss can spare all recent probes, or isolate the
+// node so that it does not dial.
 func TestStatusDoesNotBlameFirewallForDialDuringPacketLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		page, transport := startWithFailingDials(c, os.ErrDeadlineExceeded)
-		c.network.SetLoss(0.4)
+		go func() {
+			for range 50 { // until the dials work again
+				c.network.SetLoss(1)
+				time.Sleep(time.Second)
+				c.network.SetLoss(0)
+				time.Sleep(2 * time.Second)
+			}
+		}()
 		time.Sleep(30 * time.Second)
 		transport.to.Store(new(string))
 		verdicts := watchVerdicts(t, page, 2*time.Minute)
 		transport.to.Store(nil)
-		c.network.SetLoss(0)
 		verdicts += watchVerdicts(t, page, time.Minute)
 		require.Contains(t, verdicts, "i/o timeout. Check that the firewalls of both hosts allow TCP. If they do, suspect packet loss")
 		require.NotContains(t, verdicts, "TCP is blocked")
