@@ -361,9 +361,20 @@ type faultTrial struct {
 	mustExplain      bool     // afterwards, every victim must have a true cause
 }
 
+// lossKinds are the causes that heavy loss or delay can produce.
+var lossKinds = []string{"loss", "one-way", "udp-blocked"}
+
+// mistake is an incident that a query should not have reported.
+type mistake struct {
+	problem  string
+	when     string // relative to the fault
+	vantage  int    // the host that ran the query
+	incident incident
+}
+
 func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 	t.Parallel()
-	crash, loss := []string{"ended", "restarted"}, []string{"loss", "one-way", "udp-blocked"}
+	crash := []string{"ended", "restarted"}
 	size, several, half := numRuns(5, 8), numRuns(2, 3), numRuns(3, 5)
 	for _, trial := range []faultTrial{
 		{"leave", size, several, exits(true, 0), 15, []string{"left"}, true},
@@ -387,21 +398,59 @@ func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 		{"UDP blocked", size, 2, blocksUDP, 40, []string{"udp-blocked"}, true},
 		{"UDP blocked at 1 in 3", 3, 1, blocksUDP, 40, []string{"udp-blocked"}, true},
 		{"TCP blocked", size, 1, blocksTCP, 120, []string{"tcp-blocked"}, true},
-		{"80% UDP loss", size, 1, losesMost, 60, loss, false},
+		{"80% UDP loss", size, 1, losesMost, 60, lossKinds, false},
 		{"25% loss", 5, 1, losesQuarter, 200, []string{"loss", "tcp-blocked"}, false},
 		{"25% loss everywhere", 5, 5, losesQuarter, 200, []string{"loss", "tcp-blocked"}, false},
 		{"slow host", 5, 1, lags(time.Second), 60, []string{"loss", "udp-blocked"}, false},
-		{"very slow host", 5, 1, lags(4 * time.Second), 60, loss, false},
 	} {
-		t.Run(trial.name, func(t *testing.T) { synctest.Test(t, trial.run) })
+		t.Run(trial.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				for _, m := range trial.run(t) {
+					t.Errorf("%+v", m)
+				}
+			})
+		})
 	}
 }
 
+// The manual admits two occasional mistakes about a host that delays its traffic by seconds. They
+// occur in under 1% of the clusters, so most of these five must be free of them.
+func TestWhyRarelyMisreportsVerySlowHost(t *testing.T) {
+	t.Parallel()
+	const slowHost = 0
+	numMisreported := 0
+	for size := 5; size < 10; size++ {
+		synctest.Test(t, func(t *testing.T) {
+			trial := faultTrial{size: size, numVictims: 1, fault: lags(4 * time.Second), seconds: 60, kinds: lossKinds}
+			mistakes := trial.run(t)
+			for _, m := range mistakes {
+				looksIsolated := m.incident.Kind == "cut-off" && slices.Equal(m.incident.Nodes, []string{faultyName(slowHost)})
+				doubtsHealthyMember := m.vantage == slowHost && m.incident.Kind == "unknown"
+				require.True(t, looksIsolated || doubtsHealthyMember, "%+v", m)
+			}
+			if len(mistakes) > 0 {
+				numMisreported++
+			}
+		})
+	}
+	require.LessOrEqual(t, numMisreported, 2)
+}
+
 // run injects the fault into a new cluster and queries the cluster from several hosts, both during
-// the fault and after it. It checks the incidents of every query that succeeds.
-func (trial faultTrial) run(t *testing.T) {
+// the fault and after it. It returns the mistakes of the queries that succeed.
+func (trial faultTrial) run(t *testing.T) (mistakes []mistake) {
 	c := newFaultyCluster(t, trial.size)
 
+	var mu sync.Mutex // guards mistakes
+	check := func(allowed faultTrial, when string, vantage int, found []incident) {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, i := range found {
+			if problem := allowed.problemWith(i); problem != "" {
+				mistakes = append(mistakes, mistake{problem, when, vantage, i})
+			}
+		}
+	}
 	var queries sync.WaitGroup
 	examine := func(allowed faultTrial, when string, seconds, limit int, vantages ...int) {
 		for _, vantage := range vantages {
@@ -409,7 +458,7 @@ func (trial faultTrial) run(t *testing.T) {
 				queries.Go(func() {
 					time.Sleep(time.Duration(seconds)*time.Second + 50*time.Millisecond)
 					if found, err := c.why(vantage); err == nil { // a victim may not be running
-						allowed.check(t, fmt.Sprintf("%d s %s, from %d", seconds, when, vantage), found)
+						check(allowed, fmt.Sprintf("%d s %s", seconds, when), vantage, found)
 					}
 				})
 			}
@@ -442,7 +491,7 @@ func (trial faultTrial) run(t *testing.T) {
 
 	found, err := c.why(healthy)
 	require.NoError(t, err)
-	trial.check(t, "a minute after the fault", found)
+	check(trial, "a minute after the fault", healthy, found)
 	explained := make(map[string]bool)
 	for _, i := range found {
 		require.False(t, i.Open, i.Text)
@@ -453,22 +502,22 @@ func (trial faultTrial) run(t *testing.T) {
 	for node := range trial.numVictims {
 		require.True(t, explained[faultyName(node)] || !trial.mustExplain, "no cause for %s in %+v", faultyName(node), found)
 	}
+	return mistakes
 }
 
-// check fails if an incident has a wrong cause or names a healthy node. A partition affects all
+// problemWith returns what is wrong with an incident, or "" if nothing is. A partition affects all
 // nodes. Loss and delay can look like other faults, so the advice must then mention both.
-func (trial faultTrial) check(t *testing.T, when string, found []incident) {
-	for _, i := range found {
-		if i.Kind != "unknown" && !slices.Contains(trial.kinds, i.Kind) {
-			t.Errorf("%s: wrong cause %s: %s", when, i.Kind, i.Text)
-		} else if slices.Max(i.Nodes) >= faultyName(trial.numVictims) && trial.kinds[0] != "split" {
-			t.Errorf("%s: a healthy node is blamed: %s", when, i.Text)
-		}
-		mentionsBoth := strings.Contains(i.Advice, "packet loss") && strings.Contains(i.Advice, "load")
-		if trial.kinds[0] == "loss" && i.Kind != "unknown" && !mentionsBoth {
-			t.Errorf("%s: the advice omits the true cause: %s", when, i.Advice)
-		}
+func (trial faultTrial) problemWith(i incident) string {
+	mentionsBoth := strings.Contains(i.Advice, "packet loss") && strings.Contains(i.Advice, "load")
+	switch {
+	case i.Kind != "unknown" && !slices.Contains(trial.kinds, i.Kind):
+		return "wrong cause"
+	case slices.Max(i.Nodes) >= faultyName(trial.numVictims) && trial.kinds[0] != "split":
+		return "a healthy node is blamed"
+	case trial.kinds[0] == "loss" && i.Kind != "unknown" && !mentionsBoth:
+		return "the advice omits the true cause"
 	}
+	return ""
 }
 
 // On Windows, a refused connection takes longer than a TCP fallback ping may, so the command's own
