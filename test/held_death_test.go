@@ -151,30 +151,51 @@ func TestHeldDeathRemovesBannedMemberThatAcks(t *testing.T) {
 	})
 }
 
-// Nodes with the WAN preset hold the dead message of a node with the LAN preset at every hop, for 3
-// s each. The message must keep spreading although its accuser leaves in that time, because their
-// own suspicions take 30 s or more.
+// declareAmongSlowNodes starts three nodes with the LAN preset and 21 with the timing of the WAN
+// preset, and crashes the last one. It returns a second after one of the three has declared it
+// dead. The others hold that message at every hop, for 3 s each, and their own suspicions take 30 s
+// or more.
+func declareAmongSlowNodes(t *testing.T, c *cluster) (accuser int, holders []*memberlist.Memberlist) {
+	c.grow(3)
+	nodes := c.grow(21, func(cfg *memberlist.Config) {
+		wan := memberlist.DefaultWANConfig()
+		cfg.ProbeInterval, cfg.ProbeTimeout = wan.ProbeInterval, wan.ProbeTimeout
+		cfg.SuspicionMult, cfg.GossipInterval = wan.SuspicionMult, wan.GossipInterval
+	})
+	time.Sleep(time.Minute) // until all nodes are trusted as accusers
+	require.NoError(t, nodes[23].Shutdown())
+	waitUntil(t, 2*time.Minute, "n24 is dead", func() bool {
+		accuser = slices.IndexFunc(nodes[:3], func(m *memberlist.Memberlist) bool { return m.Member("n24") == nil })
+		return accuser >= 0
+	})
+	time.Sleep(time.Second)
+	return accuser, nodes[3:23]
+}
+
+// Peers reject the accusations of a node that has gone.
 func TestHeldDeathSpreadsAfterAccuserHasLeft(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		c.grow(3)
-		nodes := c.grow(21, func(cfg *memberlist.Config) {
-			wan := memberlist.DefaultWANConfig()
-			cfg.ProbeInterval, cfg.ProbeTimeout = wan.ProbeInterval, wan.ProbeTimeout
-			cfg.SuspicionMult, cfg.GossipInterval = wan.SuspicionMult, wan.GossipInterval
-		})
-		time.Sleep(time.Minute) // until all nodes are trusted as accusers
-		require.NoError(t, nodes[23].Shutdown())
-		hasRemoved := func(m *memberlist.Memberlist) bool { return m.Member("n24") == nil }
-		waitUntil(t, 2*time.Minute, "n24 is dead", func() bool { return slices.ContainsFunc(nodes[:3], hasRemoved) })
-		time.Sleep(time.Second)
-		for _, accuser := range nodes[:3] {
+		_, holders := declareAmongSlowNodes(t, c)
+		for _, accuser := range c.nodes[:3] {
 			go func() { _ = accuser.Close() }()
 		}
 		time.Sleep(20 * time.Second)
-		for _, m := range nodes[3:23] {
-			require.True(t, hasRemoved(m), m.LocalNode().Name)
-		}
+		require.Equal(t, len(holders), numSeeingState(holders, "n24", memberlist.StateDead))
 	})
+}
+
+// Peers also reject the accusations of a node that has just returned.
+func TestHeldDeathSpreadsAfterAccuserHasRestarted(t *testing.T) {
+	t.Parallel()
+	for range 4 { // under the accuser's name, the message stops spreading in about 40% of the attempts
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			accuser, holders := declareAmongSlowNodes(t, c)
+			require.NoError(t, c.nodes[accuser].Close())
+			joinNode(t, c.restart(accuser), holders[0])
+			time.Sleep(20 * time.Second)
+			require.Equal(t, len(holders), numSeeingState(holders, "n24", memberlist.StateDead))
+		})
+	}
 }
 
 func TestHeldDeathYieldsToForget(t *testing.T) {
