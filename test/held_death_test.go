@@ -5,6 +5,7 @@ package test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -187,10 +188,15 @@ func TestHeldDeathSpreadsAfterAccuserHasLeft(t *testing.T) {
 // Peers also reject the accusations of a node that has just returned.
 func TestHeldDeathSpreadsAfterAccuserHasRestarted(t *testing.T) {
 	t.Parallel()
-	for range 4 { // under the accuser's name, the message stops spreading in about 40% of the attempts
+	for range 4 { // under the accuser's name, the message stops spreading in half of the attempts
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			accuser, holders := declareAmongSlowNodes(t, c)
 			require.NoError(t, c.nodes[accuser].Close())
+			// If the restart overtook the leave, only some nodes would distrust the accuser, and
+			// those could miss the death. costs.md states that limit.
+			waitUntil(t, time.Minute, "all nodes know of the leave", func() bool {
+				return numSeeingState(holders, fmt.Sprint("n", accuser+1), memberlist.StateLeft) == len(holders)
+			})
 			joinNode(t, c.restart(accuser), holders[0])
 			time.Sleep(20 * time.Second)
 			require.Equal(t, len(holders), numSeeingState(holders, "n24", memberlist.StateDead))
