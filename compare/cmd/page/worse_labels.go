@@ -15,19 +15,22 @@ var worseLabels = map[string]string{
 
 	"A random node is isolated for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A random one of 3 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back",
 
+	"A firewall that refuses connections isolates a random node for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A firewall that refuses connections isolates a random one of 3 nodes for 5 to 60 s, 20 times: false positives at that node once it is back",
+
+	"All machines but one fail, N=5: time until the survivor has detected all failures":                "4 of 5 machines fail, LAN preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
 
-	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "20 of 40 hosts vanish while the survivors' traffic is held for up to 1.2 s at a time: detection time",
-	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s":   "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
+	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
 
 	// search.txt
 	"seed 1798673461, compared with v0.7.0: writes that a member lacks after 30 s, %": "12 dskit nodes with round trips of 1.2 s and 15% packet loss, of which one restarts: writes that a member lacks after 30 s, %",
 	"seed 1798673688, compared with v0.7.0: Ping: failed, %":                          "8 ckit nodes with round trips of 600 ms and a push/pull every second, of which one restarts: failed calls to `Ping`, %",
 
 	// profiles.txt
-	"serf/aged/busy: detection, s":     "1 of 5 Serf processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
-	"dskit/aged/busy: detection, s":    "1 of 5 dskit processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
+	"serf/aged/no-udp: detection, s":   "1 of 6 Serf hosts vanishes in an aged cluster after 25% loss, with UDP blocked and all traffic held briefly: detection time, s",
+	"dskit/fresh/stall: detection, s":  "1 of 6 dskit hosts vanishes while another's traffic is held for 16 s at a time: detection time, s",
+	"dskit/fresh/stall: goal":          "1 of 6 dskit hosts vanishes while another's traffic is held for 16 s at a time: goal for the median detection time, relative to v0.7.0",
 	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: unsent packets",
 	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
 	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
@@ -40,9 +43,6 @@ var worseLabels = map[string]string{
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
-
-	// data.txt
-	"Repair after a node missed a write in a 2 s outage: median": "Time to repair a write that a node missed in a 2 s outage, with `Reconcile`; the reference is one run of this library without it",
 
 	// performance.txt
 	"`SendReliable` of 1 MiB: plain, custom transport":              "`SendReliable` of 1 MiB without compression, on a transport that discards it: CPU time",
