@@ -191,9 +191,13 @@ func (s *simulation) checkJoinOnSlowLink(c *call) {
 	}
 	hasFreeLink := func(p *process) bool { return s.history.isUndisturbed(p.Number, c.span) }
 	s.couldFailIf(checkSlowJoin, !hasFreeLink(c.caller) || !slices.ContainsFunc(seeds, hasFreeLink))
-	// Transfers that share the link can starve a stream until its deadline. If the other seed stops
-	// in that time, the call fails, as it does in about 1 % of the runs of one plan in the corpus.
-	s.expectUsually(checkSlowJoin, c.err == nil, "%s returns %v", c, c.err)
+	expect := s.expect
+	if len(seeds) < len(c.peers) {
+		// A stream that shares the link with other transfers can time out. The call then depends on
+		// another seed, which may be the one that has gone.
+		expect = s.expectUsually
+	}
+	expect(checkSlowJoin, c.err == nil, "%s returns %v", c, c.err)
 }
 
 // isStalledByOtherJoins reports whether so many calls to Join share the link of a seed that a request
