@@ -413,8 +413,8 @@ func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 	}
 }
 
-// The manual admits two occasional mistakes about a host that delays its traffic by seconds. They
-// occur in under 1% of the clusters, so most of these five must be free of them.
+// cli.md states two occasional mistakes about a host that delays its traffic by seconds. Most of
+// these five clusters must be free of them, and no cluster may have any other mistake.
 func TestWhyRarelyMisreportsVerySlowHost(t *testing.T) {
 	t.Parallel()
 	const slowHost = 0
