@@ -11,7 +11,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "beaa148ff2aa474af5ff3541ad26df9a8607e2ea"
+const LatestRelease = "af54ca703a32de656943f8b168b719c8321b386c"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

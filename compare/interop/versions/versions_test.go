@@ -40,6 +40,7 @@ var releases = []string{
 	"e6e9233970793cb0e7a1c25b28fb720bb536cd74",
 	"e705e3da4dbb2d6dbd29cd8600a28f5c0589ad39",
 	"070c3a03c1799cced0d03d51da436de8505dd6a4",
+	"beaa148ff2aa474af5ff3541ad26df9a8607e2ea",
 	lastRelease,
 }
 
