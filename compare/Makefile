@@ -16,7 +16,7 @@ CORPUS   ?= sim/search/corpus.txt
 SEED     := $(shell date +%s)
 
 .PHONY: record record-simulated record-real page
-.PHONY: help compare compare-frontier compare-scale compare-data compare-profiles hostile
+.PHONY: help compare compare-frontier compare-scale compare-data compare-backlog compare-profiles hostile
 .PHONY: search search-ci
 .PHONY: bench-quick bench-compare bench-against bench-idle profile
 .PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
@@ -31,7 +31,7 @@ record: ## * record every table of the measurements page, and generate it; takes
 	$(MAKE) -j1 -k SEED=$(SEED) record-real record-simulated page
 
 record-simulated: ## * the part of record that runs in virtual time, and tolerates other load
-	$(MAKE) -j1 -k SEED=$(SEED) compare compare-frontier compare-profiles compare-scale compare-data; \
+	$(MAKE) -j1 -k SEED=$(SEED) compare compare-frontier compare-profiles compare-scale compare-data compare-backlog; \
 		status=$$?; $(MAKE) search FIRST=$(SEED) N=600 FLAGS='-out results' && exit $$status
 
 record-real: ## * the part of record that needs an otherwise idle machine, and root
@@ -63,6 +63,9 @@ compare-profiles: ## * failure detection under the host profiles
 
 compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
 	$(GO) run ./sim/data -seed $(SEED) -out results
+
+compare-backlog: ## * how fast a backlog of broadcasts spreads, and how much of it a short outage loses
+	$(GO) run ./sim/cmd/compare -backlog -seed $(SEED) -seeds 25 -out results
 
 hostile: ## * hostile input
 	$(GO) run ./sim/cmd/hostile -out results

@@ -52,19 +52,36 @@ func newBroadcastCluster(options ClusterOptions) *broadcastCluster {
 // sendBroadcasts sends count broadcasts of 64 bytes, each from the node that from returns, and
 // sleeps for pause after each.
 func (b *broadcastCluster) sendBroadcasts(count int, pause time.Duration, from func() int) {
-	for i := range count {
-		msg := binary.BigEndian.AppendUint32(nil, uint32(i))
-		for k := 4; k < 64; k++ { // incompressible content
-			msg = append(msg, byte(uint32(i*k+k)*2654435761>>13))
-		}
-		sender := from()
-		b.mu.Lock()
-		b.sent = append(b.sent, broadcast{at: b.Net.Now()})
-		b.seen[sender][i] = true
-		b.mu.Unlock()
-		b.Node(sender).Queue(msg)
+	for range count {
+		b.sendBroadcast(from(), 64)
 		time.Sleep(pause)
 	}
+}
+
+// sendBroadcast queues a new broadcast of size bytes at a node.
+func (b *broadcastCluster) sendBroadcast(sender, size int) {
+	b.mu.Lock()
+	number := len(b.sent)
+	b.sent = append(b.sent, broadcast{at: b.Net.Now()})
+	b.seen[sender][number] = true
+	b.mu.Unlock()
+
+	msg := binary.BigEndian.AppendUint32(nil, uint32(number))
+	for k := len(msg); k < size; k++ { // incompressible content
+		msg = append(msg, byte(uint32(number*k+k)*2654435761>>13))
+	}
+	b.Node(sender).Queue(msg)
+}
+
+// numDeliveries returns the number of receptions of all broadcasts, excluding duplicates.
+func (b *broadcastCluster) numDeliveries() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	count := 0
+	for _, m := range b.sent {
+		count += m.received
+	}
+	return count
 }
 
 // NotifyMsg records a message and rebroadcasts it if it is new.

@@ -5,6 +5,7 @@
 //	go run ./sim/cmd/compare -frontier 128 -out results  detection time versus false positives
 //	go run ./sim/cmd/compare -scale -out results         large clusters
 //	go run ./sim/cmd/compare -profiles -out results      faults under the host profiles
+//	go run ./sim/cmd/compare -backlog -out results       a backlog of broadcasts in a short outage
 //
 // The experiments run in worker processes, one per CPU. The workers are copies of this executable,
 // so that each synctest bubble has its own CPU and heap.
@@ -44,6 +45,7 @@ type options struct {
 	firstSeed           uint64
 	seeds, frontier     int
 	scale, profiles     bool
+	backlog             bool
 	variants            []sim.Variant
 	workers             int
 	limit               time.Duration
@@ -70,6 +72,7 @@ func main() {
 	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false positives in clusters of this `number` of nodes, with the LAN and Fast presets")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
 	flag.BoolVar(&o.profiles, "profiles", false, "measure failure detection under the host profiles")
+	flag.BoolVar(&o.backlog, "backlog", false, "measure a backlog of broadcasts, with and without a short outage")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
 	flag.DurationVar(&o.limit, "limit", time.Hour, "maximum `time` for a single run")
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
@@ -92,6 +95,8 @@ func experiments(o options) []*sim.Experiment {
 		return sim.Profiles()
 	case o.scale:
 		return sim.Scale()
+	case o.backlog:
+		return sim.Backlog()
 	case o.frontier > 0:
 		return sim.Frontier(o.frontier)
 	}
@@ -111,6 +116,8 @@ func result(o options, outcomes []sim.Outcome) (name, command, table string) {
 		return "profiles", "make compare-profiles", sim.ProfilesTable(outcomes)
 	case o.scale:
 		return "scale", "make compare-scale", sim.Table(sim.Scale(), outcomes)
+	case o.backlog:
+		return "backlog", "make compare-backlog", sim.BacklogTable(outcomes)
 	case o.frontier > 0:
 		return "frontier", fmt.Sprintf("make compare-frontier FRONTIER=%d", o.frontier), sim.FrontierTable(o.frontier, outcomes)
 	}
@@ -172,6 +179,9 @@ func plan(o options) ([]sim.Job, error) {
 	if o.frontier > 0 {
 		variants = append(sim.FrontierVariants(), o.variants...)
 	}
+	if o.backlog {
+		variants = append(sim.BacklogVariants(), o.variants...)
+	}
 	if o.profiles && o.only == "" {
 		variants = slices.DeleteFunc(variants, func(v sim.Variant) bool { return v.Name == sim.Tuned || v.Name == sim.Mixed })
 	}
@@ -201,7 +211,7 @@ func plan(o options) ([]sim.Job, error) {
 func execute(o options, jobs []sim.Job, commit string) []sim.Outcome {
 	var mu sync.Mutex
 	var outcomes []sim.Outcome
-	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale), fmt.Sprint("-profiles=", o.profiles)}
+	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale), fmt.Sprint("-profiles=", o.profiles), fmt.Sprint("-backlog=", o.backlog)}
 	worker.Each(o.workers, args, o.limit, jobs, func(w *worker.Worker, job sim.Job) {
 		outcome := sim.Outcome{Experiment: job.Experiment, Variant: job.Variant.Name, Seed: job.Seed}
 		if err := w.Do(job, &outcome); err != nil {
