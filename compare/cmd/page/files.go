@@ -71,7 +71,7 @@ const baselineFile = "performance.json"
 
 // outcomeFiles are the raw outcomes from which the simulations compute their tables. They exist
 // only on the machine that ran them.
-var outcomeFiles = []string{"detector.json", "frontier.json", "profiles.json", "scale.json"}
+var outcomeFiles = []string{"backlog.json", "detector.json", "frontier.json", "profiles.json", "scale.json"}
 
 // failureLine matches the lines outside the tables in which a command reports a failure.
 var failureLine = regexp.MustCompile(`^(- missed: |- no results: |A benchmark failed: |A run failed: )`)
@@ -178,6 +178,12 @@ var fileSpecs = []fileSpec{
 		metric:      "Metric",
 		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
 		context:     []string{"Mixed"},
+	}}},
+	{"backlog.txt", "Simulated", []tableSpec{{
+		labels:      []string{"Scenario"},
+		metric:      "Metric",
+		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
+		context:     []string{"GossipBurst 1"},
 	}}},
 	{"data.txt", "Simulated", []tableSpec{{
 		labels: []string{"Scenario"},

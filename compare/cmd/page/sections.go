@@ -11,12 +11,16 @@ const intro = "The tables compare this library with github.com/hashicorp/memberl
 	"[compare/README.md](../../compare/README.md) explains how to repeat the " +
 	"measurements.\n\n" +
 	"A figure is the median of its runs, and a figure in parentheses is the worst run. " +
-	"Percentiles are taken over the samples of all runs. A *false positive* is one node's " +
-	"report that a running member without a fault is dead, so one wrong dead message can " +
-	"count once at every node. A cluster has *converged* when every node lists exactly " +
-	"the running nodes. *Never* means not within the experiment's time limit. When a " +
-	"process *crashes*, its host refuses connections. When a host *vanishes* or a machine " +
-	"*fails*, all traffic to it is dropped silently.\n\n" +
+	"Percentiles are taken over the samples of all runs. A cluster has *converged* when " +
+	"every node lists exactly the running nodes. *Never* means not within the " +
+	"experiment's time limit. When a process *crashes*, its host refuses connections. " +
+	"When a host *vanishes* or a machine *fails*, all traffic to it is dropped silently.\n\n" +
+	"A *false positive* is one node's report that a running member is dead, so one wrong " +
+	"dead message can count once at every node. The experiments differ in which reports " +
+	"they leave out. The [real faults](#real-faults) leave out a report if the reporting " +
+	"node could not reach the member. The simulations leave out the reports about a " +
+	"member that the fault singles out, such as an isolated node. Counts from different " +
+	"sections are therefore not comparable.\n\n" +
 	"Simulations run in virtual time. They count traffic as it is sent, without IP, UDP " +
 	"and TCP headers.\n\n" +
 	"*Held traffic* simulates the fault of the Lifeguard paper: a node's packets and " +
@@ -35,9 +39,9 @@ const (
 		"[Costs](costs.md) lists the differences that matter to users.\n\n" +
 		"The reference is v0.7.0, except for real dskit, where it is Grafana's fork. For the " +
 		"false positives and the convergence after real faults, v0.7.0 with rejoin is a " +
-		"second reference, and its figure follows a slash. Mixed clusters and the tuned " +
-		"v0.7.0 are not compared. *Unsent packets* are the packets that an application's " +
-		"transport drops or cannot deliver in one run."
+		"second reference, and its figure follows a slash. Mixed clusters, the tuned v0.7.0 " +
+		"and `GossipBurst` 1 are not compared. *Unsent packets* are the packets that an " +
+		"application's transport drops or cannot deliver in one run."
 )
 
 var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This library"}}
@@ -55,9 +59,10 @@ var sections = []section{
 			"`DeadNodeReclaimTime`, so both reject a member that restarts at a new address. The " +
 			"table does not cover applications that have their own loop for reconnecting to " +
 			"failed members, such as Serf and Alertmanager.\n\n" +
-			"A report of a death counts as a false positive only if the member had been running " +
-			"and reachable for at least 2 s. The time to converge runs from the end of the fault, " +
-			"and *never* means not within 45 s.",
+			"A false positive counts only if, for the preceding 2 s, the member was running and " +
+			"the reporting node could reach it, directly or through other nodes. The reports that " +
+			"a node makes while it is isolated therefore do not count. The time to converge runs " +
+			"from the end of the fault, and *never* means not within 45 s.",
 		file: "kernel.txt",
 		columns: []column{
 			{"False positives, v0.7.0", "False positives, v0.7.0"},
@@ -86,10 +91,11 @@ var sections = []section{
 			"refute but slows detection. `DeadNodeReclaimTime` is 1 s, so that a member can " +
 			"return at a new address. In the other columns, nodes join only when they start. In a " +
 			"*mixed* cluster, every second node runs v0.7.0; only some experiments have one.\n\n" +
-			"Unless a row says which nodes report them, false positives include those that the " +
-			"faulty nodes report themselves, such as an isolated node that declares its peers " +
-			"dead. When all nodes but one fail, no peer can confirm the survivor's suspicions, so " +
-			"detection can take much longer than after a single crash.\n\n" +
+			"Unless a row says which nodes report them, false positives include the reports by " +
+			"the faulty nodes. Unlike in the real faults, an isolated node's reports count even " +
+			"while it cannot reach its peers. When all nodes but one fail, no peer can confirm " +
+			"the survivor's suspicions, so detection can take much longer than after a single " +
+			"crash.\n\n" +
 			"The row for Serf uses the [host profile](#inside-applications) of that name. There, " +
 			"this library does not reconnect to dead members, and a model of Serf's reconnect " +
 			"loop runs in all four columns. The tuned nodes rejoin their seeds in addition. Each " +
@@ -209,7 +215,7 @@ var sections = []section{
 			"Grafana's fork for dskit. The ckit nodes rejoin their peers every minute, and the " +
 			"dskit nodes write a heartbeat every 5 s. The detection time runs until no survivor " +
 			"lists a vanished host; the member lists are polled twice per second. False positives " +
-			"are summed over the runs.",
+			"are all removals of a running node by another running node, summed over the runs.",
 		file: "hosts.txt",
 		columns: []column{
 			{"Detection, reference, s", "Detection, reference, s"},
@@ -294,6 +300,32 @@ var sections = []section{
 			{"`ZoneSelection`: broadcast latency, 99th percentile, relative to a cluster without it", `^ZoneSelection.*99th`},
 			{"`ZoneSelection`: missed deliveries per million", `^ZoneSelection.*per million( \||$)`},
 			{"The same cluster without `ZoneSelection`: missed deliveries per million", `^ZoneSelection.*per million without`},
+		},
+	},
+	{
+		title: "A backlog of broadcasts",
+		text: "In a simulated cluster of five nodes, one node queues 200 broadcasts of 100 bytes at " +
+			"the same moment. Every node rebroadcasts each new message through a " +
+			"`TransmitLimitedQueue`, and there is no user state that would repair a loss. In the " +
+			"*outage*, everything that the sender sends is dropped for 1.5 s from that moment. " +
+			"The network does not lose any other packets. The scenario is chosen to show [the " +
+			"cost of bursts](costs.md#a-short-outage-can-lose-a-backlog-of-broadcasts): the " +
+			"outage is long enough to cover all transmissions of the backlog in bursts, but not " +
+			"at the pace of v0.7.0.\n\n" +
+			"A *delivery* is the first arrival of one broadcast at one of the four peers, and it " +
+			"is *lost* if it has not happened after a minute. Gossip picks its targets at random, " +
+			"so either library can lose a few of the 800 deliveries even without an outage. The " +
+			"time therefore runs from the queuing until 95% of the 800 are made.",
+		file: "backlog.txt",
+		columns: []column{
+			{"v0.7.0", "v0.7.0"},
+			{"This library", "This library"},
+			{"This library, `GossipBurst` 1", "GossipBurst 1"},
+		},
+		rows: []rowSelector{
+			{"Outage of 1.5 s: deliveries lost", `outage of 1.5 s.*\| missed`},
+			{"No outage: deliveries lost", `without an outage.*\| missed`},
+			{"No outage: time until 95% of the deliveries are made", `without an outage.*\| time until 95%`},
 		},
 	},
 	{
