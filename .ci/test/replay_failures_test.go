@@ -4,20 +4,16 @@ package test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 )
 
 // replayFailures runs the script on a go test that prints log and fails. In each round of replays,
 // the subtest TestA/slow_(4_s) then fails as often as given, if the script selects it correctly.
+// The output of each round ends with $LAST_LINE.
 func replayFailures(t *testing.T, log string, numCurrent, numBaseline int) (output string, passed bool) {
 	t.Helper()
-	goMod, err := os.ReadFile("../../go.mod")
-	if err != nil {
-		t.Fatal(err)
-	}
-	module := strings.Fields(string(goMod))[1]
+	module := find(t, "go.mod", `module (.*)`)
 	standIn := fmt.Sprintf(`case "$*" in
 *current.test*) binary=$5 count=%d ;;
 *baseline.test*) binary=$7 count=%d ;;
@@ -28,6 +24,7 @@ echo '#!/bin/sh' >"$binary"
 cat >>"$binary" <<END
 [ "\$2 \$5 \$6" = '^TestA$/^slow_\(4_s\)$ -seed 0' ] || exit
 yes '    --- FAIL: TestA/slow_(4_s) (0.01s)' | head -n $count
+echo "$LAST_LINE"
 END
 chmod +x "$binary"
 `, numCurrent, numBaseline, printing(strings.ReplaceAll(log, "MODULE", module)))
@@ -57,6 +54,24 @@ func TestReplayFailuresFailsIfTestHasBecomeWorse(t *testing.T) {
 		}
 		requireInOrder(t, output, "\nREGRESSION: TestA/slow_(4_s)")
 	}
+}
+
+func TestReplayFailuresDoesNotExcuseTestThatMostlyFails(t *testing.T) {
+	for numFailures, want := range map[int]bool{5: true, 6: false, 10: false} {
+		output, passed := replayFailures(t, subtestFails, numFailures, numFailures)
+		if passed != want || strings.Contains(output, "KNOWN LIMIT") != want {
+			t.Errorf("with %d failures in 10 replays, passed is %t:\n%s", numFailures, passed, output)
+		}
+	}
+}
+
+func TestReplayFailuresDoesNotExcuseCrashInReplay(t *testing.T) {
+	t.Setenv("LAST_LINE", "panic: index out of range")
+	output, passed := replayFailures(t, subtestFails, 1, 1)
+	if passed {
+		t.Errorf("the script passed:\n%s", output)
+	}
+	requireInOrder(t, output, "panic: index out of range", "\nBROKEN TEST: TestA/slow_(4_s)")
 }
 
 func TestReplayFailuresDoesNotExcuseOtherFailures(t *testing.T) {
