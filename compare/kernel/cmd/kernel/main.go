@@ -7,8 +7,8 @@
 //	go run ./kernel/cmd/kernel -run stopped -logs /tmp  schedules whose name matches
 //
 // Run it as root in the compare directory. Without -out, the report goes to standard output. The
-// command fails if no schedule is selected, or if this library misses a goal. If the machine lacks
-// a requirement, the command names it and does not run anything.
+// command fails if no schedule is selected, if the machine lacks a requirement, or if this library
+// misses a goal.
 package main
 
 import (
@@ -59,8 +59,7 @@ func main() {
 		o.Warmup, o.StableFor, o.Timeout = 5*time.Second, 15*time.Second, 45*time.Second
 	}
 	if err := kernel.CheckRequirements(); err != nil {
-		log.Printf("skipped: %v", err)
-		return
+		log.Fatal(err)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

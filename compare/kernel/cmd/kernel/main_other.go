@@ -6,4 +6,4 @@ package main
 
 import "log"
 
-func main() { log.Print("kernel: skipped: network namespaces need Linux") }
+func main() { log.Fatal("kernel: network namespaces need Linux") }
