@@ -258,7 +258,7 @@ func promtool(t *testing.T, args ...string) {
 	find.Stderr = t.Output()
 	path, err := find.Output()
 	if err != nil {
-		const problem = "cannot find or download promtool (Debian package prometheus):"
+		const problem = "cannot find or download promtool (Debian package promtool or prometheus):"
 		if os.Getenv("MEMBERLIST_TEST_NO_SKIP") == "1" {
 			t.Fatal(problem, err)
 		}
