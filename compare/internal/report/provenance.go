@@ -16,25 +16,38 @@ import (
 )
 
 // OutVar defines the -out flag, which names the directory for results. Files in compare/results
-// record the commit that produced them. For that directory, the flag therefore rejects a working
-// tree with other changes, and also an unpushed commit, whose hash a rebase would change.
+// record the commit that produced them, so the flag calls CheckRecordable for that directory.
 func OutVar(out *string, usage string) {
 	flag.Func("out", usage, func(dir string) error {
 		*out = dir
 		if filepath.Base(dir) != "results" {
 			return nil
 		}
-		// The command in cmd/page rewrites the two pages from the results.
-		changes := git("status", "--porcelain", "--", ":/", ":(top,exclude)compare/results",
-			":(top,exclude)docs/reference/measurements.md", ":(top,exclude)README.md")
-		if changes != "" {
-			return fmt.Errorf("uncommitted changes are not part of the commit that the results would record: %.300s", changes)
-		}
-		if git("remote") != "" && git("branch", "--remotes", "--contains", "HEAD") == "" {
-			return errors.New("push the commit first: a rebase would change the hash that the results record")
-		}
-		return nil
+		return CheckRecordable()
 	})
+}
+
+// recordedPaths lists the records, and the pages that are generated from them.
+var recordedPaths = []string{
+	"compare/results", "docs/reference/measurements.md", "README.md",
+	"compare/interop/cmd/suite/records", "compare/applications.md",
+}
+
+// CheckRecordable returns an error unless Commit identifies the code that is measured. It rejects a
+// working tree with changes other than records, and an unpushed commit, whose hash a rebase would
+// change.
+func CheckRecordable() error {
+	status := []string{"status", "--porcelain", "--", ":/"}
+	for _, path := range recordedPaths {
+		status = append(status, ":(top,exclude)"+path)
+	}
+	if changes := git(status...); changes != "" {
+		return fmt.Errorf("uncommitted changes are not part of the commit that the results would record: %.300s", changes)
+	}
+	if git("remote") != "" && git("branch", "--remotes", "--contains", "HEAD") == "" {
+		return errors.New("push the commit first: a rebase would change the hash that the results record")
+	}
+	return nil
 }
 
 // git returns the output of a git command, or "" if it fails.

@@ -3,6 +3,7 @@ package main
 // This file writes the table of results in compare/applications.md.
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -43,23 +44,24 @@ func writeDoc(file, records string) error {
 // resultTable returns a table with one row for each program that has a record. Notes on the
 // programs are in programs.go, and the results of individual tests are in the records.
 func resultTable(all []program, records string) (string, error) {
-	rows := [][]string{{"program", "packages", "passed with this library", "passed with v0.7.0"}}
+	rows := [][]string{{"Application", "Packages", "Commit or date", "Passed with this library", "Passed with v0.7.0"}}
 	for _, p := range all {
-		runs, err := readRecord(records, p)
+		rec, err := readRecord(records, p)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {
 			return "", err
 		}
-		rows = append(rows, tableRow(p, runs))
+		rows = append(rows, tableRow(p, rec))
 	}
-	return report.Table(2, rows...), nil
+	return report.Table(3, rows...), nil
 }
 
-// tableRow returns the row for a program. For this library it shows the run in which the most tests
-// passed.
-func tableRow(p program, runs []*result) []string {
+// tableRow returns the row for a program. For this library it shows the run in which the fewest
+// tests passed.
+func tableRow(p program, rec record) []string {
+	runs := rec.runs
 	packages := "`" + strings.ReplaceAll(p.packages, " ", "`, `") + "`"
 	if p.tests != "" {
 		packages += ", selected tests"
@@ -68,10 +70,10 @@ func tableRow(p program, runs []*result) []string {
 	if p.fork != "" {
 		before += ", with its fork"
 	}
-	passed := 0
-	for _, r := range runs[1:] {
-		passed = max(passed, len(r.testsWith("pass")))
+	passed := len(runs[1].testsWith("pass"))
+	for _, r := range runs[2:] {
+		passed = min(passed, len(r.testsWith("pass")))
 	}
 	_, version, _ := strings.Cut(p.module, "@")
-	return []string{p.name + " " + version, packages, strconv.Itoa(passed), before}
+	return []string{p.name + " " + version, packages, cmp.Or(rec.commit, rec.date), strconv.Itoa(passed), before}
 }

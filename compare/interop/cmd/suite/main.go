@@ -17,8 +17,9 @@
 // afterwards, so that neither side misses any.
 //
 // With -write, the results are written to the records directory, one file per program, and
-// summarized in compare/applications.md. With -recorded, only the checkout is tested, and its
-// results are compared with the records.
+// summarized in compare/applications.md. A record names the commit, so -write requires a clean
+// working tree and a commit that has been pushed. With -recorded, only the checkout is tested, and
+// its results are compared with the records.
 package main
 
 import (
@@ -30,6 +31,9 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // recordDir holds one file of results per program.
@@ -37,6 +41,7 @@ const recordDir = "interop/cmd/suite/records"
 
 type settings struct {
 	checkout      string // directory of this library
+	commit        string // commit of the checkout, for the records
 	runs, retries int
 	recorded      bool
 	write         bool
@@ -59,6 +64,12 @@ func main() {
 	selected, err := selectPrograms(*only)
 	if err != nil {
 		log.Fatal(err)
+	}
+	if s.write {
+		if err := report.CheckRecordable(); err != nil {
+			log.Fatal(err)
+		}
+		s.commit = report.Commit()
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -97,11 +108,11 @@ func runAll(ctx context.Context, s settings, selected []program) error {
 func compare(ctx context.Context, s settings, p program) error {
 	var base *result
 	if s.recorded {
-		runs, err := readRecord(recordDir, p)
+		rec, err := readRecord(recordDir, p)
 		if err != nil {
 			return err
 		}
-		base = runs[0]
+		base = rec.runs[0]
 		fmt.Printf("on %s, as recorded: %d passed\n", p.reference(), len(base.testsWith("pass")))
 	}
 	work, cleanup, err := prepare(ctx, s, p)
@@ -128,7 +139,7 @@ func compare(ctx context.Context, s settings, p program) error {
 	}
 	base.printNotPassed(os.Stdout)
 	if s.write {
-		err = writeRecord(recordDir, p, runs)
+		err = writeRecord(recordDir, p, record{date: time.Now().Format(time.DateOnly), commit: s.commit, runs: runs})
 	}
 	if !same {
 		err = errors.Join(errRegression, err)

@@ -26,7 +26,7 @@ var programs = []program{
 	{
 		name: "Serf", module: "github.com/hashicorp/serf@v0.11.0", packages: "./...",
 		note: "TestForceLeaveCommandRun_prune occasionally fails with either library, because Serf removes " +
-			"the node in a goroutine for which the test does not wait: 4 of 320 runs on v0.7.0, 1 of 320 on this library.",
+			"the node in a goroutine for which the test does not wait.",
 	},
 	{
 		name: "Alertmanager", module: "github.com/prometheus/alertmanager@v0.35.0", packages: "./cluster",

@@ -123,22 +123,30 @@ func TestRecordRoundTrips(t *testing.T) {
 	one, two, failing := test{".", "TestOne"}, test{"./b", "TestTwo/with_part"}, test{"./b", "TestNot"}
 	base := &result{module: p.path(), action: map[test]string{one: "pass", two: "pass", failing: "fail"}}
 	got := &result{module: p.path(), action: map[test]string{one: "pass", failing: "fail"}, retried: []test{one}}
-	require.NoError(t, writeRecord(dir, p, []*result{base, got}))
+	written := record{date: "2026-01-02", commit: "0123abcd", runs: []*result{base, base, got}}
+	require.NoError(t, writeRecord(dir, p, written))
 	require.FileExists(t, filepath.Join(dir, "a-program-small.txt"))
 
-	runs, err := readRecord(dir, p)
+	read, err := readRecord(dir, p)
 	require.NoError(t, err)
-	require.Equal(t, []*result{base, got}, runs)
+	require.Equal(t, written, read)
 
 	file := filepath.Join(t.TempDir(), "doc.md")
 	require.NoError(t, os.WriteFile(file, []byte("before\n"+docBegin+"old\n"+docEnd+"\nafter\n"), 0o644))
 	section, err := resultTable([]program{p, {name: "never run"}}, dir)
 	require.NoError(t, err)
-	require.Contains(t, section, "| A program (small) v1 | `.` | 1 | 2 of 3 |\n")
+	require.Contains(t, section, "| A program (small) v1 | `.` | 0123abcd | 1 | 2 of 3 |\n")
+
+	written.commit = ""
+	require.NoError(t, writeRecord(dir, p, written))
+	section, err = resultTable([]program{p}, dir)
+	require.NoError(t, err)
+	require.Contains(t, section, "| `.` | 2026-01-02 | 1 |")
+
 	require.NoError(t, writeDoc(file, t.TempDir()))
 	after, err := os.ReadFile(file)
 	require.NoError(t, err)
-	require.Regexp(t, "^before\n"+docBegin+"\\| program [^o]*(.*\n)*"+docEnd+"\nafter\n$", string(after))
+	require.Regexp(t, "^before\n"+docBegin+"\\| Application [^o]*(.*\n)*"+docEnd+"\nafter\n$", string(after))
 
 	p.module = "example.com/program@v2"
 	_, err = readRecord(dir, p)
