@@ -296,6 +296,7 @@ func TestStatusDiagnosesBlockedLocalUDP(t *testing.T) {
 		v := verdictOf(t, h)
 		require.Equal(t, "UDP is blocked", v.Text)
 		require.Contains(t, v.Reasons[0], "Open this node's port for UDP")
+		require.Regexp(t, "BindAddr.*AdvertiseAddr", v.Reasons[0])
 		require.Contains(t, v.Reasons[0], " ago).")
 		c.network.SetLoss(0)
 		time.Sleep(2 * time.Minute)
