@@ -222,8 +222,11 @@ func (d *demo) page(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	fmt.Fprint(w, "<!DOCTYPE html><title>Nodes</title><h1>Nodes</h1>")
-	d.pages.Range(func(name, _ any) bool {
+	for i := 1; ; i++ { // the nodes start in the order of their numbers
+		name := fmt.Sprint("node-", i)
+		if _, ok := d.pages.Load(name); !ok {
+			return
+		}
 		fmt.Fprintf(w, `<p><a href="/%s/">%s</a>`, name, name)
-		return true
-	})
+	}
 }

@@ -5,8 +5,10 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"regexp"
@@ -48,6 +50,19 @@ func TestDemoFailsWhenInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorContains(t, newDemo(io.Discard).run(ctx, 5, ""), "5 nodes start")
+}
+
+func TestDemoIndexListsNodesInNumericOrder(t *testing.T) {
+	d := newDemo(io.Discard)
+	var want []string
+	for i := 1; i <= 12; i++ {
+		name := fmt.Sprint("node-", i)
+		d.pages.Store(name, http.NotFoundHandler())
+		want = append(want, "/"+name+"/")
+	}
+	index := httptest.NewRecorder()
+	d.page(index, httptest.NewRequest(http.MethodGet, "/", nil))
+	require.Equal(t, want, regexp.MustCompile(`/node-\d+/`).FindAllString(index.Body.String(), -1))
 }
 
 func TestDemoPrintsViewsAndServesPages(t *testing.T) {
