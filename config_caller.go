@@ -33,7 +33,7 @@ func (c *Config) effectiveAlive() AliveDelegate {
 }
 
 // effectivePing returns the PingDelegate. Unlike the other accessors, it prefers the caller's
-// Config, because applications such as Serf replace the PingDelegate of a running node there.
+// Config, because Serf's tests replace the PingDelegate of a running node there.
 func (c *Config) effectivePing() PingDelegate { return cmp.Or(c.callerConfig().Ping, c.Ping) }
 
 // callerConfig returns the Config that was passed to Create, which is c itself if c is not a node's

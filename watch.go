@@ -86,8 +86,10 @@ type View struct {
 //
 // Changes are debounced, so a burst of them produces only one or two views. Views waits until
 // nothing has changed for three quarters of interval, but for no longer than four intervals.
-// Consecutive views are at least one interval apart. Metadata updates do not produce a view; an
-// [EventDelegate] reports those.
+// Consecutive views are at least one interval apart.
+//
+// Metadata updates do not produce a view, so Node.Meta in the latest view can be out of date. If
+// the placement depends on metadata, use [Memberlist.Changes] or an [EventDelegate] instead.
 //
 // Nodes receive the same view at slightly different times, so treat the placement as a hint, not as
 // a lock.
