@@ -172,7 +172,7 @@ func (ps pushPullStream) initiate(join bool, reentry *reentry) (eventSeq uint64,
 	ps.exchange.join = join
 	ps.loadLocalState()
 	if reentry != nil {
-		reentry.offer(&ps.exchange.outgoing[0])
+		reentry.offer(&ps.exchange.local[0])
 	}
 	if err := ps.roundTrip(nil, ps.recordsWithTombstones(), true); err != nil {
 		return 0, err
@@ -222,7 +222,7 @@ func (ps pushPullStream) respond() error {
 	}
 	sent := make(chan error, 1)
 	early := time.AfterFunc(min(ps.manager.config.TCPTimeout/2, maxAdmissionWait), func() {
-		sent <- ps.sendState(nil, ps.exchange.outgoing, true)
+		sent <- ps.sendState(nil, ps.exchange.local, true)
 	})
 	rejection := ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
 	if early.Stop() {
@@ -276,7 +276,7 @@ func (s *journalSnapshot) addFileFault(reason ChangeReason, self string, fault *
 // In a join, old tombstones go only to a peer that asked for them, because any other peer would
 // pass them to its MergeDelegate (W54).
 func (ps pushPullStream) recordsWithTombstones() []nodeRecord {
-	all := slices.Clip(ps.exchange.outgoing)
+	all := slices.Clip(ps.exchange.local)
 	if !ps.exchange.join || ps.exchange.wantsGone {
 		remote := ps.receivedState()
 		ps.manager.engine.read(func(q coreQueries, now instant) { all = q.appendTombstones(now, all, remote) })

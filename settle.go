@@ -48,9 +48,6 @@ type SettleOptions struct {
 // know that it is missing anything, so set o.MinMembers to at least 2 if a node may restart without
 // seeds.
 //
-// A node can settle without a healthy member if it joins through another new node just as that
-// member is wrongly declared dead; see guarantee 11 in docs/reference/guarantees.md.
-//
 // Do not call WaitSettled from MergeRemoteState, because the node settles only after that call has
 // returned.
 //
