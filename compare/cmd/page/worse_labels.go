@@ -15,9 +15,8 @@ var worseLabels = map[string]string{
 
 	"A random node is isolated for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A random one of 3 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back",
 
-	"A firewall that refuses connections isolates a random node for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A firewall that refuses connections isolates a random one of 3 nodes for 5 to 60 s, 20 times: false positives at that node once it is back",
+	"A firewall that refuses connections isolates a random node for 5 to 60 s, 20 times, N=5: false positives at the isolated node after it reconnects": "A firewall that refuses connections isolates a random one of 5 nodes for 5 to 60 s, 20 times: false positives at that node once it is back",
 
-	"All machines but one fail, N=5: time until the survivor has detected all failures":                "4 of 5 machines fail, LAN preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
 
