@@ -23,17 +23,17 @@ var worseLabels = map[string]string{
 	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
 
 	// search.txt
-	"seed 1798673461, compared with v0.7.0: writes that a member lacks after 30 s, %": "12 dskit nodes with round trips of 1.2 s and 15% packet loss, of which one restarts: writes that a member lacks after 30 s, %",
-	"seed 1798673688, compared with v0.7.0: Ping: failed, %":                          "8 ckit nodes with round trips of 600 ms and a push/pull every second, of which one restarts: failed calls to `Ping`, %",
+	"2 Incarnations: violations": "After a stall, a Serf node adds a running member again at the same incarnation, because its tombstone has just expired: failed checks of [guarantee 2](guarantees.md#incarnations)",
+
+	"seed 1798703533, compared with v0.7.0: time from the last write to equal replicas, s": "2 of 6 ckit nodes crash and restart, and a partition of 57 s follows: time from the last write to equal replicas, s",
 
 	// profiles.txt
-	"serf/aged/no-udp: detection, s":   "1 of 6 Serf hosts vanishes in an aged cluster after 25% loss, with UDP blocked and all traffic held briefly: detection time, s",
-	"dskit/fresh/stall: detection, s":  "1 of 6 dskit hosts vanishes while another's traffic is held for 16 s at a time: detection time, s",
-	"dskit/fresh/stall: goal":          "1 of 6 dskit hosts vanishes while another's traffic is held for 16 s at a time: goal for the median detection time, relative to v0.7.0",
-	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: unsent packets",
-	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
-	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
-	"ckit/aged/busy: unsent packets":   "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
+	"ckit/aged/busy: detection, s":         "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
+	"dskit/fresh/no-streams: detection, s": "1 of 6 dskit hosts vanishes while another cannot open connections: detection time, s",
+	"ckit/fresh/crash: unsent packets":     "1 of 6 ckit processes crashes: unsent packets",
+	"ckit/fresh/busy: unsent packets":      "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
+	"ckit/aged/crash: unsent packets":      "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
+	"ckit/aged/busy: unsent packets":       "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
 
 	// hosts.txt
 	"dskit, 4 of 40 hosts lost: dials per node per second in the last minute":  "4 of 40 dskit hosts vanish: connection attempts per node per second in the run's last minute",
