@@ -44,13 +44,14 @@ const (
 	maxHeapGrowth  = 1 << 20 // in bytes
 )
 
-// MissedGoals describes the goals that this library missed in the run.
+// MissedGoals describes the goals that this library missed in the run. A run without a result
+// counts as a miss, because it does not show that the goals were met.
 func (r Result) MissedGoals() []string {
 	o := r.outcomes[ourVariant]
-	var unavailable UnsupportedError
+	var unsupported UnsupportedError
 	switch {
-	case errors.As(o.Err, &unavailable):
-		return nil
+	case errors.As(o.Err, &unsupported):
+		return []string{"this machine cannot inject the fault: " + o.Err.Error()}
 	case o.Err != nil:
 		return []string{o.Err.Error()}
 	}
@@ -200,7 +201,7 @@ process leaks memory, goroutines or files.
 
 `
 
-// writeMissedGoals lists the missed goals, and the faults that this machine cannot inject.
+// writeMissedGoals lists the missed goals, and the runs that have no result.
 func writeMissedGoals(page *strings.Builder, results []Result) {
 	fmt.Fprintf(page, goals, maxConvergenceTime.Seconds())
 	missed := false

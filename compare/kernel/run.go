@@ -57,7 +57,7 @@ func (s *Schedule) variants() []variant {
 
 // Outcome is the result of a schedule for one variant.
 type Outcome struct {
-	Err error // an [UnsupportedError] means that the fault was skipped
+	Err error // an [UnsupportedError] means that the fault could not be injected
 
 	FalsePositives  []FalsePositive
 	DetectionTimes  []time.Duration // time from each kill to the first report of the death

@@ -7,8 +7,8 @@
 //	go run ./kernel/cmd/kernel -run stopped -logs /tmp  schedules whose name matches
 //
 // Run it as root in the compare directory. Without -out, the report goes to standard output. The
-// command fails if no schedule is selected, if the machine lacks a requirement, or if this library
-// misses a goal.
+// command fails if no schedule is selected, if the machine lacks a requirement or cannot inject a
+// fault, or if this library misses a goal.
 package main
 
 import (
