@@ -8,7 +8,7 @@ package main
 var worseLabels = map[string]string{
 	// kernel.txt
 	"All nodes restarted, 1 s: time to converge": "All 24 processes restart: time to converge",
-	"8 nodes stalled, 15 s: time to converge":    "8 processes are stopped (SIGSTOP) for 15 s: time to converge",
+	"1 node isolated, 20 s: time to converge":    "1 node is isolated for 20 s: time to converge",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: UDP traffic per node, bytes/s",
@@ -36,10 +36,10 @@ var worseLabels = map[string]string{
 	"ckit/aged/busy: unsent packets":       "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
 
 	// hosts.txt
-	"dskit, 4 of 40 hosts lost: dials per node per second in the last minute":  "4 of 40 dskit hosts vanish: connection attempts per node per second in the run's last minute",
+	"dskit, 4 of 12 hosts lost: dials per node per second in the last minute":  "4 of 12 dskit hosts vanish: connection attempts per node per second in the run's last minute",
 	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
 	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
-	"dskit, rolling restart of 36 nodes: duration, s":                          "Rolling restart of 36 dskit nodes: duration, s",
+	"dskit, rolling restart of 36 nodes: time to converge, s":                  "Rolling restart of 36 dskit nodes: time to converge, s",
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
@@ -52,8 +52,8 @@ var worseLabels = map[string]string{
 	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "`SendReliable` of 1 MiB without compression, on a transport that discards it: allocations",
 
 	// hostile.txt
-	"Packets with a downgraded encryption version: CPU time":                                                    "Packets with a downgraded encryption version: CPU time",
-	"Packets of an unknown type: CPU time":                                                                      "Packets of an unknown type: CPU time",
+	"Idle connections: CPU time": "4,000 idle connections: CPU time",
+	"Forged log lines: CPU time": "A ping to a name with line breaks: CPU time",
 	"Accusations against nodes with long names: heap retained 1 min later":                                      "Accusations with names of up to 16 MiB: heap retained 1 min later",
 	"Members at the address of a third party: packets sent to that address in 3 hours":                          "20 forged members at a third party's address: packets to it in 3 hours",
 	"Repeated suspicions: CPU time":                                                                             "100,000 forged suspicions and refutations: CPU time",
