@@ -402,7 +402,10 @@ var sections = []section{
 		text: "This table shows the effect of input that anyone can send to a node without " +
 			"encryption keys, on a simulated network. Each case tests one of this library's " +
 			"limits, so the cases are not a neutral sample of attacks. *Stopped* means that the " +
-			"experiment reached its limit of time or memory before the effect ended.",
+			"experiment reached its limit of time or memory before the effect ended.\n\n" +
+			"For the push/pulls of 20,000 members, CPU time that grows linearly gives ×8 relative " +
+			"to 2,500 members, and a ratio above ×24 is a failed check. " +
+			"[Costs](costs.md#clusters-without-keys) explains why members that leave can exceed it.",
 		file: "hostile.txt",
 		columns: []column{
 			{"Input size", "Input size"},

@@ -60,7 +60,7 @@ var claimCases = []*Case{{
 	Title: "Push/pull with 20,000 members that have left",
 	Input: "Two push/pulls with 20,000 forged members, all of which have left in the second",
 	Unit:  Times, What: "CPU time in 1 min, relative to 2,500 members", Limit: 24,
-	Bound: "The work is linear in the length of the list, which gives ×8; quadratic work would give ×64. However many members leave together, only one per `ProbeInterval` is pinged to check whether it is still running.",
+	Bound: "Linear work gives ×8 and quadratic work ×64, and the check fails above ×24. Merging the list is linear, but evicting the tombstones beyond 4,096 is quadratic, so the check fails on some CPUs. However many members leave together, only one per `ProbeInterval` is pinged to check whether it is still running.",
 	Why:   "If a node scans the whole member list for each entry, the time is quadratic in the number of members, and the lock is held throughout.",
 	run:   func(s *testbed) Outcome { return cpuGrowth(s, 0, left) }, harmless: true,
 }, {
@@ -68,7 +68,7 @@ var claimCases = []*Case{{
 	Title: "Push/pull with 20,000 suspects",
 	Input: "A push/pull with 20,000 forged members, all of them suspect",
 	Unit:  Times, What: "CPU time in 1 min, relative to 2,500 members", Limit: 24,
-	Bound: "As above. Relays are chosen from at most a thousand members.",
+	Bound: "The work is linear in the length of the list, and the check fails above ×24. Relays are chosen from at most a thousand members.",
 	Why:   "A suspect is probed, directly and indirectly, before it is declared dead. v0.7.0 drops suspects that it does not know.",
 	run:   func(s *testbed) Outcome { return cpuGrowth(s, suspect) }, harmless: true,
 }}
