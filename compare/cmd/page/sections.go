@@ -159,6 +159,8 @@ var sections = []section{
 			"Most checks can fail only in some plans: for example, the check of detection needs a " +
 			"plan in which a node fails. The table gives the share of such plans for the check " +
 			"that has the fewest. A search of 200 plans or more fails if that share is below 5%.\n\n" +
+			"A failed check counts as a violation even if the check is stricter than its " +
+			"guarantee. [Worse results](#worse-results) describes the failed checks.\n\n" +
 			"The search also runs each plan with v0.7.0 and with a baseline commit of this " +
 			"library. It counts a worse result if a metric is several times worse than with " +
 			"either of them in repeated runs, unless the difference is a known cost.",
@@ -403,9 +405,10 @@ var sections = []section{
 			"encryption keys, on a simulated network. Each case tests one of this library's " +
 			"limits, so the cases are not a neutral sample of attacks. *Stopped* means that the " +
 			"experiment reached its limit of time or memory before the effect ended.\n\n" +
-			"For the push/pulls of 20,000 members, CPU time that grows linearly gives ×8 relative " +
-			"to 2,500 members, and a ratio above ×24 is a failed check. " +
-			"[Costs](costs.md#clusters-without-keys) explains why members that leave can exceed it.",
+			"Two cases divide the CPU time for 20,000 forged members by the time for 2,500. Linear " +
+			"work gives ×8, and `make hostile` fails above ×24. The ratio for members that leave " +
+			"can exceed that limit, because evicting their tombstones takes " +
+			"[quadratic time](costs.md#clusters-without-keys).",
 		file: "hostile.txt",
 		columns: []column{
 			{"Input size", "Input size"},

@@ -8,7 +8,7 @@
 //
 // Run it as root in the compare directory. Without -out, the report goes to standard output. The
 // command fails if no schedule is selected, if the machine lacks a requirement or cannot inject a
-// fault, or if this library misses a goal.
+// fault into this library's cluster, or if this library misses a goal.
 package main
 
 import (
