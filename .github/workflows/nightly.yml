@@ -1,6 +1,6 @@
 # Runs .ci/nightly once a day or on request. These jobs are not in ci.yml, because GitHub disables a
 # workflow that has a schedule after 60 days without activity in a public repository.
-# CONTRIBUTING.md says how to enable it again.
+# docs/maintaining.md says how to enable it again.
 name: Nightly
 
 on:
