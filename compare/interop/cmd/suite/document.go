@@ -3,7 +3,6 @@ package main
 // This file writes the table of results in compare/applications.md.
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -41,10 +40,11 @@ func writeDoc(file, records string) error {
 	return os.WriteFile(file, []byte(head+docBegin+section+docEnd+tail), 0o644)
 }
 
-// resultTable returns a table with one row for each program that has a record. Notes on the
-// programs are in programs.go, and the results of individual tests are in the records.
+// resultTable returns a table with one row for each program whose record names a commit. Without a
+// commit, a reader could not tell which code a result belongs to. Notes on the programs are in
+// programs.go, and the results of individual tests are in the records.
 func resultTable(all []program, records string) (string, error) {
-	rows := [][]string{{"Application", "Packages", "Commit or date", "Passed with this library", "Passed with v0.7.0"}}
+	rows := [][]string{{"Application", "Packages", "Commit", "Passed with this library", "Passed with v0.7.0"}}
 	for _, p := range all {
 		rec, err := readRecord(records, p)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -53,7 +53,9 @@ func resultTable(all []program, records string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		rows = append(rows, tableRow(p, rec))
+		if rec.commit != "" {
+			rows = append(rows, tableRow(p, rec))
+		}
 	}
 	return report.Table(3, rows...), nil
 }
@@ -75,5 +77,5 @@ func tableRow(p program, rec record) []string {
 		passed = min(passed, len(r.testsWith("pass")))
 	}
 	_, version, _ := strings.Cut(p.module, "@")
-	return []string{p.name + " " + version, packages, cmp.Or(rec.commit, rec.date), strconv.Itoa(passed), before}
+	return []string{p.name + " " + version, packages, rec.commit, strconv.Itoa(passed), before}
 }

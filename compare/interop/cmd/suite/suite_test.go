@@ -141,7 +141,7 @@ func TestRecordRoundTrips(t *testing.T) {
 	require.NoError(t, writeRecord(dir, p, written))
 	section, err = resultTable([]program{p}, dir)
 	require.NoError(t, err)
-	require.Contains(t, section, "| `.` | 2026-01-02 | 1 |")
+	require.NotContains(t, section, p.name, "a record without a commit must not get a row")
 
 	require.NoError(t, writeDoc(file, t.TempDir()))
 	after, err := os.ReadFile(file)
