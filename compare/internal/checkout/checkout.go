@@ -11,7 +11,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "af54ca703a32de656943f8b168b719c8321b386c"
+const LatestRelease = "a9868d9168f2f1a756a764bb986eb5c205ddd648"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

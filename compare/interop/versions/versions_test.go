@@ -41,6 +41,7 @@ var releases = []string{
 	"e705e3da4dbb2d6dbd29cd8600a28f5c0589ad39",
 	"070c3a03c1799cced0d03d51da436de8505dd6a4",
 	"beaa148ff2aa474af5ff3541ad26df9a8607e2ea",
+	"af54ca703a32de656943f8b168b719c8321b386c",
 	lastRelease,
 }
 
