@@ -1,5 +1,6 @@
 // Command page generates docs/reference/measurements.md from the files in compare/results, and
-// updates the rows that README.md repeats. Run it in the compare directory after a measurement.
+// updates the figures that README.md repeats from that page and from compare/applications.md. Run it
+// in the compare directory after a measurement.
 //
 // The page shows selected rows (sections.go), and every recorded row in which this library is worse
 // than its reference (worse.go and worse_labels.go). The command must therefore understand all
@@ -8,6 +9,7 @@
 package main
 
 import (
+	"fmt"
 	"log"
 	"os"
 	"path/filepath"
@@ -42,9 +44,13 @@ func generate(root string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	readme, err := updateReadme(string(oldReadme), page)
+	applications, err := os.ReadFile(filepath.Join(root, "compare", "applications.md"))
 	if err != nil {
 		return nil, err
+	}
+	readme, err := updateReadme(string(oldReadme), page, string(applications))
+	if err != nil {
+		return nil, fmt.Errorf("README.md: %w", err)
 	}
 	return map[string]string{
 		filepath.Join(root, "docs", "reference", "measurements.md"): page,

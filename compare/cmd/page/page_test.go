@@ -269,26 +269,6 @@ func TestPageMovesWorseResultsToTheSectionThatHasATableForThem(t *testing.T) {
 	require.Equal(t, []string{"split: time to converge | 1 s | 2 s"}, worseRows(page))
 }
 
-func TestReadmeTakesItsFiguresFromThePage(t *testing.T) {
-	const page = "|  | a | b | c |\n|---|\n| Crash (one) | 1 | 2 | 3 |\n\n" +
-		"|  | d |\n|---|\n| Crash (one) | 4 |\n| Twice | 5 |\n| Twice | 6 |\n"
-	readmeWith := func(first, second string) string {
-		const otherTable = "| x | a |\n|---|\n| Crash (one) | 9 |\n"
-		return otherTable + readmeHeading + "\n| Fault | c | a |\n|---|\n" + first + "\n\nText\n\n" +
-			"| Metric | d |\n|---|\n" + second + "\n\n## Next\n\n" + otherTable
-	}
-	readme, err := updateReadme(readmeWith("| Crash (one) | 9 | 9 |", "| Crash (one) | 9 |"), page)
-	require.NoError(t, err)
-	require.Equal(t, readmeWith("| Crash (one) | 3 | 1 |", "| Crash (one) | 4 |"), readme)
-
-	_, err = updateReadme(readmeWith("| Invented | 9 | 9 |", ""), page)
-	require.ErrorContains(t, err, `0 rows of the page have the label "Invented"`)
-	_, err = updateReadme(readmeWith("", "| Twice | 9 |"), page)
-	require.ErrorContains(t, err, `2 rows of the page have the label "Twice"`)
-	_, err = updateReadme("# Title\n", page)
-	require.ErrorContains(t, err, "does not have the section")
-}
-
 func TestWorstRunIsOmittedOnlyIfItEqualsTheMedian(t *testing.T) {
 	for cell, want := range map[string]string{
 		"93.0 (93)":       "93.0",

@@ -1,89 +1,190 @@
 package main
 
-// This file updates the README's tables of figures from the page.
+// This file updates the figures in the README: its table, the tally of the real faults, and the
+// number of tests that pass in the applications' suites.
 
 import (
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// readmeHeading begins the section of the README whose tables repeat rows of the page.
-const readmeHeading = "\n## Compared with hashicorp/memberlist\n"
+// headline is a row of the README's table, which repeats the medians of a row of the page.
+type headline struct {
+	label     string
+	pageLabel string
+	columns   headlineColumns
+}
 
-// updateReadme replaces the figures in every table of the README's comparison, and its tally of
-// wins and losses, with those of the page. It returns an error if the page lacks one of them.
-func updateReadme(readme, page string) (string, error) {
-	before, rest, found := strings.Cut(readme, readmeHeading)
-	if !found {
-		return "", errors.New("README.md does not have the section with the figures")
+// headlineColumns names the columns of the page that hold a headline's figures. workarounds is empty
+// if v0.7.0 was measured only without them.
+type headlineColumns struct{ reference, workarounds, ours string }
+
+var (
+	realFalsePositiveColumns = headlineColumns{
+		"False positives, v0.7.0", "False positives, v0.7.0 with rejoin", "False positives, this library",
 	}
-	comparison, _, _ := strings.Cut(rest, "\n## ")
-	pageTables := parseTables(page)
-	var b strings.Builder
-	var header []string
-	for line := range strings.Lines(comparison) {
-		switch {
-		case !strings.HasPrefix(line, "|"):
-			header = nil
-		case header == nil:
-			header = splitRow(line)
-		case !strings.HasPrefix(line, "|--"):
-			label := splitRow(line)[0]
-			figures, err := findFigures(pageTables, label, header[1:])
-			if err != nil {
-				return "", fmt.Errorf("README.md: %w", err)
+	realConvergenceColumns = headlineColumns{
+		"Time to converge, v0.7.0", "Time to converge, v0.7.0 with rejoin", "Time to converge, this library",
+	}
+	detectorColumns = headlineColumns{"v0.7.0", "v0.7.0, tuned", "This library"}
+	backlogColumns  = headlineColumns{"v0.7.0", "", "This library"}
+)
+
+// headlines lists the rows of the README's table. The README says that the first two are real.
+var headlines = []headline{
+	{
+		"4 of 24 nodes lose their network for 30 s: false positives",
+		"4 nodes lose their network interface for 30 s",
+		realFalsePositiveColumns,
+	},
+	{
+		"24 nodes are split in half for 90 s: time to converge once the network heals",
+		"The cluster is split in half for 90 s",
+		realConvergenceColumns,
+	},
+	{
+		"One of 64 nodes that behave like Serf is isolated five times: false positives among the others",
+		"Serf, 64 nodes, of which one is isolated five times per run, for 1 to 2 min each: false positives among the other 63",
+		detectorColumns,
+	},
+	{
+		"One of 128 nodes crashes: time until it is first detected",
+		"128 nodes: time from a crash until it is first detected (median of 125 crashes over all runs)",
+		detectorColumns,
+	},
+	{
+		"One of 5 nodes queues 200 broadcasts: time until 95% are delivered",
+		"No outage: time until 95% of the deliveries are made",
+		backlogColumns,
+	},
+}
+
+// headlineSuites begins the names of the applications whose tests the README counts.
+var headlineSuites = []string{"Serf", "Alertmanager", "dskit", "ckit"}
+
+var (
+	// tableLines matches a Markdown table.
+	tableLines = regexp.MustCompile(`(?m)(^\|.*\n)+`)
+
+	// suitesPhrase matches the README's count of the tests in headlineSuites.
+	suitesPhrase = phrase(`\d+ tests pass with this library and \d+ with`)
+
+	digits = regexp.MustCompile(`\d+`)
+)
+
+// phrase compiles an expression that matches even if a line break takes the place of a space.
+func phrase(pattern string) *regexp.Regexp {
+	return regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`))
+}
+
+// updateReadme replaces the README's figures with those of the page and of applications.md. The
+// table of headlines is the README's first table.
+func updateReadme(readme, page, applications string) (string, error) {
+	oldTable := tableLines.FindString(readme)
+	if oldTable == "" {
+		return "", errors.New("the table of figures is missing")
+	}
+	newTable, err := renderHeadlines(headlines, page)
+	if err != nil {
+		return "", err
+	}
+	readme = strings.Replace(readme, oldTable, newTable, 1)
+
+	readme, err = replaceNumbers(readme, tallyPhrase, digits.FindAllString(tallyPhrase.FindString(page), -1))
+	if err != nil {
+		return "", err
+	}
+	ours, reference, err := countPassedTests(headlineSuites, applications)
+	if err != nil {
+		return "", err
+	}
+	return replaceNumbers(readme, suitesPhrase, []string{strconv.Itoa(ours), strconv.Itoa(reference)})
+}
+
+// renderHeadlines returns the README's table.
+func renderHeadlines(headlines []headline, page string) (string, error) {
+	tables := parseTables(page)
+	rows := [][]string{{"", "v0.7.0", "v0.7.0 with workarounds", "This library"}}
+	for _, h := range headlines {
+		row := []string{h.label}
+		for _, column := range []string{h.columns.reference, h.columns.workarounds, h.columns.ours} {
+			if column == "" {
+				row = append(row, "")
+				continue
 			}
-			line = fmt.Sprintf("| %s | %s |\n", label, strings.Join(figures, " | "))
+			cell, err := findCell(tables, column, func(label string) bool { return label == h.pageLabel })
+			if err != nil {
+				return "", fmt.Errorf("row %q of the page: %w", h.pageLabel, err)
+			}
+			row = append(row, worstPattern.ReplaceAllString(cell, ""))
 		}
-		b.WriteString(line)
+		rows = append(rows, row)
 	}
-	updated, err := updateTally(b.String(), page)
-	return before + readmeHeading + updated + rest[len(comparison):], err
+	return report.Table(1, rows...), nil
 }
 
-var digits = regexp.MustCompile(`\d+`)
-
-// updateTally replaces the numbers of the tally in text with those of the page. It keeps the line
-// breaks of text.
-func updateTally(text, page string) (string, error) {
-	tally := tallyPhrase.FindString(text)
-	counts := digits.FindAllString(tallyPhrase.FindString(page), -1)
-	if (tally == "") != (len(counts) == 0) {
-		return "", fmt.Errorf("README.md and the page must both have a tally that matches %q", tallyPhrase)
+// countPassedTests returns how many tests of some applications pass with each library, according
+// to the table in applications.md.
+func countPassedTests(suites []string, applications string) (ours, reference int, err error) {
+	tables := parseTables(applications)
+	sum := func(column string) (int, error) {
+		total := 0
+		for _, suite := range suites {
+			cell, err := findCell(tables, column, func(label string) bool { return strings.HasPrefix(label, suite+" ") })
+			if err != nil {
+				return 0, fmt.Errorf("row %q of applications.md: %w", suite, err)
+			}
+			count, err := strconv.Atoi(digits.FindString(cell))
+			if err != nil {
+				return 0, fmt.Errorf("row %q of applications.md: %w", suite, err)
+			}
+			total += count
+		}
+		return total, nil
 	}
-	updated := digits.ReplaceAllStringFunc(tally, func(string) string {
-		count := counts[0]
-		counts = counts[1:]
-		return count
-	})
-	return strings.Replace(text, tally, updated, 1), nil
+	if ours, err = sum("Passed with this library"); err != nil {
+		return 0, 0, err
+	}
+	reference, err = sum("Passed with v0.7.0")
+	return ours, reference, err
 }
 
-// findFigures returns some cells of the row with the given label. It is an error unless exactly one
-// row has that label and those columns.
-func findFigures(tables []table, label string, columns []string) ([]string, error) {
-	var figures []string
-	numFound := 0
+// findCell returns the cell in a column of the row whose label matches. It is an error unless
+// exactly one row of the tables with that column matches.
+func findCell(tables []table, column string, matches func(label string) bool) (string, error) {
+	var found []string
 	for _, t := range tables {
-		isAbsent := func(column string) bool { return !slices.Contains(t.header, column) }
-		if slices.ContainsFunc(columns, isAbsent) {
+		if !slices.Contains(t.header, column) {
 			continue
 		}
 		for _, row := range t.rows {
-			if row[0] != label {
-				continue
-			}
-			numFound++
-			for _, column := range columns {
-				figures = append(figures, t.cell(row, column))
+			if matches(row[0]) {
+				found = append(found, t.cell(row, column))
 			}
 		}
 	}
-	if numFound != 1 {
-		return nil, fmt.Errorf("%d rows of the page have the label %q and the columns %q", numFound, label, columns)
+	if len(found) != 1 {
+		return "", fmt.Errorf("found %d cells in column %q instead of one", len(found), column)
 	}
-	return figures, nil
+	return found[0], nil
+}
+
+// replaceNumbers replaces the numbers in the first match of a phrase. It keeps the line breaks.
+func replaceNumbers(text string, phrase *regexp.Regexp, numbers []string) (string, error) {
+	old := phrase.FindString(text)
+	if old == "" || len(digits.FindAllString(old, -1)) != len(numbers) {
+		return "", fmt.Errorf("no phrase matches %q and takes the numbers %q", phrase, numbers)
+	}
+	updated := digits.ReplaceAllStringFunc(old, func(string) string {
+		number := numbers[0]
+		numbers = numbers[1:]
+		return number
+	})
+	return strings.Replace(text, old, updated, 1), nil
 }

@@ -17,12 +17,10 @@ const intro = "The tables compare this library with github.com/hashicorp/memberl
 	"When a host *vanishes* or a machine *fails*, all traffic to it is dropped silently.\n\n" +
 	"A *false positive* is one node's report that a running member is dead, so one wrong " +
 	"dead message can count once at every node. The experiments differ in which reports " +
-	"they leave out. The [real faults](#real-faults) leave out a report if the reporting " +
-	"node could not reach the member. The simulations leave out the reports about a " +
-	"member that the fault singles out, such as an isolated node. Counts from different " +
-	"sections are therefore not comparable.\n\n" +
-	"Simulations run in virtual time. They count traffic as it is sent, without IP, UDP " +
-	"and TCP headers.\n\n" +
+	"they leave out, so counts from different sections are not comparable.\n\n" +
+	"Simulations run in virtual time. They leave out the false positives about a member " +
+	"that the fault singles out, such as an isolated node. They count traffic as it is " +
+	"sent, without IP, UDP and TCP headers.\n\n" +
 	"*Held traffic* simulates the fault of the Lifeguard paper: a node's packets and " +
 	"streams wait while its timers keep running, so its probes fail and it accuses " +
 	"healthy peers. A [stopped process](#real-faults) rarely accuses its peers, because " +
@@ -46,19 +44,18 @@ const (
 
 var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This library"}}
 
-// sections lists the tables in page order. README.md repeats some rows of the first two.
+// sections lists the tables in page order. README.md repeats the rows that readme.go names.
 var sections = []section{
 	{
 		title: "Real faults",
 		text: "Each fault is injected into a cluster of 24 processes, each in its own network " +
 			"namespace, and hits the same nodes with every library. Each figure comes from a " +
-			"single run, and a time can differ by many seconds in another run.\n\n" +
+			"single run.\n\n" +
 			"Every node joins three seeds when it starts. Many applications also rejoin their " +
 			"seeds periodically, so the columns *with rejoin* show v0.7.0 with nodes that do so " +
-			"every 30 s, each at a random offset. Neither v0.7.0 cluster sets " +
-			"`DeadNodeReclaimTime`, so both reject a member that restarts at a new address. The " +
-			"table does not cover applications that have their own loop for reconnecting to " +
-			"failed members, such as Serf and Alertmanager.\n\n" +
+			"every 30 s, each at a random offset. The table does not cover applications that " +
+			"have their own loop for reconnecting to failed members, such as Serf and " +
+			"Alertmanager.\n\n" +
 			"A false positive counts only if, for the preceding 2 s, the member was running and " +
 			"the reporting node could reach it, directly or through other nodes. The reports that " +
 			"a node makes while it is isolated therefore do not count. The time to converge runs " +
@@ -103,9 +100,10 @@ var sections = []section{
 			"has converged. The figure is the sum over the five isolations. It counts the reports " +
 			"of the other 63 nodes about each other, so neither the reports by the isolated node " +
 			"nor those about it are included.\n\n" +
-			"The idle nodes have neither user state nor an `AliveDelegate`. With an " +
-			"`AliveDelegate`, this library runs full push/pulls instead of delta syncs, so its " +
-			"stream traffic is as high as that of v0.7.0, [or higher](costs.md).",
+			"The idle nodes have neither user state, which both libraries would exchange, nor an " +
+			"`AliveDelegate`. With an `AliveDelegate`, this library runs full push/pulls instead " +
+			"of delta syncs, so its TCP traffic is as high as that of v0.7.0, and " +
+			"[much higher if many nodes have died](costs.md#an-alivedelegate).",
 		file: "detector.txt",
 		columns: []column{
 			{"v0.7.0", "v0.7.0"},
@@ -310,8 +308,8 @@ var sections = []section{
 			"the same moment. Every node rebroadcasts each new message through a " +
 			"`TransmitLimitedQueue`, and there is no user state that would repair a loss. In the " +
 			"*outage*, everything that the sender sends is dropped for 1.5 s from that moment. " +
-			"The network does not lose any other packets. The scenario is chosen to show [the " +
-			"cost of bursts](costs.md#a-short-outage-can-lose-a-backlog-of-broadcasts): the " +
+			"The network does not lose any other packets. The scenario is chosen to show " +
+			"[the cost of bursts](costs.md#broadcasts): the " +
 			"outage is long enough to cover all transmissions of the backlog in bursts, but not " +
 			"at the pace of v0.7.0.\n\n" +
 			"A *delivery* is the first arrival of one broadcast at one of the four peers, and it " +
@@ -405,10 +403,9 @@ var sections = []section{
 			"encryption keys, on a simulated network. Each case tests one of this library's " +
 			"limits, so the cases are not a neutral sample of attacks. *Stopped* means that the " +
 			"experiment reached its limit of time or memory before the effect ended.\n\n" +
-			"Two cases divide the CPU time for 20,000 forged members by the time for 2,500. Linear " +
-			"work gives ×8, and `make hostile` fails above ×24. The ratio for members that leave " +
-			"can exceed that limit, because evicting their tombstones takes " +
-			"[quadratic time](costs.md#clusters-without-keys).",
+			"Some cases check how the work grows: they divide the CPU time for 20,000 forged " +
+			"members by the time for 2,500. Linear work gives ×8 and quadratic work ×64, and " +
+			"`make hostile` fails above ×24.",
 		file: "hostile.txt",
 		columns: []column{
 			{"Input size", "Input size"},

@@ -4,9 +4,7 @@ package main
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
-	"strings"
 )
 
 // tallyMargin is the difference, in false positives or in seconds, up to which two results tie.
@@ -17,13 +15,12 @@ const tallyMargin = 1.000000001
 // tallyCriterion explains the tally on the page.
 const tallyCriterion = "A result is about the same if the times to converge differ by at most 1 s and the false " +
 	"positives by at most one. It is worse if this library is behind by more than that in " +
-	"either figure, even if it is better in the other. Another run can change the tally, " +
-	"because runs can differ by much more than this margin. The tally includes the " +
-	"restart at new addresses, where the comparison is with a v0.7.0 that rejects those " +
-	"addresses because it does not set `DeadNodeReclaimTime`."
+	"either figure, even if it is better in the other. A time can differ by many " +
+	"seconds in another run, which can change the tally. One of the wins is the restart at new " +
+	"addresses, which both v0.7.0 clusters reject because they do not set `DeadNodeReclaimTime`."
 
-// tallyPhrase matches the tally, on the page and in the README, even if a line break divides it.
-var tallyPhrase = regexp.MustCompile(strings.ReplaceAll(`better in \d+, about the same in \d+ and worse in \d+`, " ", `\s+`))
+// tallyPhrase matches the tally, on the page and in the README.
+var tallyPhrase = phrase(`better in \d+, about the same in \d+ and worse in \d+`)
 
 // describeTally returns the sentences that count the rows of the table of real faults, compared
 // with the second references. A row in which a reference has no result is not counted.

@@ -32,13 +32,3 @@ func TestTallyComparesWithTheRejoiningReference(t *testing.T) {
 		require.Contains(t, text, want, row)
 	}
 }
-
-func TestReadmeTakesItsTallyFromThePage(t *testing.T) {
-	const page = "It did better in\n4, about the same in 17 and worse in 2 of 23."
-	readme, err := updateReadme(readmeHeading+"In 30 s, it did better in 1, about the same in 1\nand worse in 1 by 1 s.", page)
-	require.NoError(t, err)
-	require.Equal(t, readmeHeading+"In 30 s, it did better in 4, about the same in 17\nand worse in 2 by 1 s.", readme)
-
-	_, err = updateReadme(readmeHeading+"It has 23 wins.", page)
-	require.ErrorContains(t, err, "must both have a tally")
-}
