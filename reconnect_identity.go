@@ -1,0 +1,94 @@
+package memberlist
+
+// This file decides whether a lost node that responds still belongs to the local node's cluster. Its
+// name and address may have passed to a process in another cluster, and without a label, a push/pull
+// with that process would merge the two clusters.
+
+import (
+	"encoding/hex"
+	"strings"
+)
+
+// inSameCluster reports whether states, the remote state of the lost node n, shows that n still
+// belongs to this cluster. It does if n has no other live members, or if it lists another node that
+// both sides have known.
+func (rc *reconnector) inSameCluster(now instant, n *Node, states []pushNodeState) bool {
+	alone := true
+	for i := range states {
+		s := &states[i]
+		if s.Name.equals(n.Name) {
+			continue
+		}
+		if rc.isSharedNode(now, s) {
+			return true
+		}
+		alone = alone && !isMember(s.State)
+	}
+	return alone
+}
+
+// isSharedNode reports whether a peer's entry describes a node that the local node knows by name and
+// address, either as a member or from a tombstone.
+//
+// A name that is derived from the address passes to the next process at that address, so two
+// clusters that share a pool of addresses come to know the same names. Such a node counts only if it
+// is a member, and already was one while the peer listed it as a member. The local node counts even
+// after it has left, so that it can hand its data over.
+func (rc *reconnector) isSharedNode(now instant, s *pushNodeState) bool {
+	if m := rc.table.find(s.Name); m != nil && m.node.hasAddress(s.Addr, s.Port) {
+		wasInBothViews := s.Gone <= secondsSince(now, m.knownSince())
+		return wasInBothViews || !m.node.isNamedAfterAddress()
+	}
+	ts := rc.tombstones.get(s.Name)
+	return ts != nil && ts.node.hasAddress(s.Addr, s.Port) && !ts.node.isNamedAfterAddress()
+}
+
+// isNamedAfterAddress reports whether the name of n contains its IP address and no unique ID, as
+// "10.0.0.5:7946", "ip-10-0-0-5.ec2.internal" and "ip-0a000005" do. Other text in the name, such as
+// a prefix or a domain, makes no difference, because another cluster may use the same text.
+func (n *Node) isNamedAfterAddress() bool {
+	addr := addrPortOf(n.Addr, n.Port).Addr()
+	if !addr.IsValid() { // the transport has its own kind of addresses
+		return false
+	}
+	name := separatorsToDots(strings.ToLower(n.Name))
+	for _, spelling := range []string{addr.String(), addr.StringExpanded(), hex.EncodeToString(addr.AsSlice())} {
+		before, after, found := strings.Cut(name, separatorsToDots(spelling))
+		isInLongerNumber := strings.TrimRight(before, decimalDigits) != before ||
+			strings.TrimLeft(after, decimalDigits) != after
+		if found && !isInLongerNumber {
+			return !containsUniqueID(before) && !containsUniqueID(after)
+		}
+	}
+	return false
+}
+
+const (
+	decimalDigits = "0123456789"
+
+	// minUniqueIDLen is the number of consecutive hexadecimal digits that count as a unique ID. The
+	// first group of a UUID has this length, and a Unix time is longer.
+	minUniqueIDLen = 8
+)
+
+// separatorsToDots replaces the characters that may separate the parts of an address in a name.
+func separatorsToDots(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r == '-' || r == '_' || r == ':' {
+			return '.'
+		}
+		return r
+	}, s)
+}
+
+// containsUniqueID reports whether the lowercase text s contains minUniqueIDLen consecutive
+// hexadecimal digits.
+func containsUniqueID(s string) bool {
+	isNotHexDigit := func(r rune) bool { return !strings.ContainsRune(decimalDigits+"abcdef", r) }
+	for digits := range strings.FieldsFuncSeq(s, isNotHexDigit) {
+		if len(digits) >= minUniqueIDLen {
+			return true
+		}
+	}
+	return false
+}
