@@ -283,10 +283,11 @@ func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, valu
 	put("packets_dropped_total", "Packets dropped because the queue was full or there was no connection.",
 		"counter", "", float64(stats.PacketsDropped))
 	if _, renewAt, expiresAt := t.validity(); !expiresAt.IsZero() {
-		put("certificate_expiry_seconds", "Unix time at which the first of this node's certificates expires.",
+		put("certificate_expiry_seconds",
+			"Unix time at which the first of this node's certificates, or their CA, expires.",
 			"gauge", "seconds", unixSeconds(expiresAt))
 		put("certificate_due_seconds",
-			"When the first of this node's certificates should be replaced, in seconds since 1970.",
+			"When the first of this node's certificates, or their CA, should be replaced, in seconds since 1970.",
 			"gauge", "seconds", unixSeconds(renewAt))
 	}
 }
