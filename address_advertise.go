@@ -97,8 +97,8 @@ func (a *selfAnnouncer) reviseAddr(ctx context.Context, conn net.Conn, peer Addr
 	if !to.IsValid() || to == current || !a.canChangeAddr() {
 		return
 	}
-	own, err := interfaceAddrs()
-	addrRemoved := err == nil && a.isAddrAutoDetected() && !hasUsableAddr(own, current.Addr())
+	own, _ := interfaceAddrs()
+	mayBeRemoved := a.isAddrAutoDetected() && !hasUsableAddr(own, current.Addr())
 	to = netip.AddrPortFrom(stableAddr(own, to.Addr()), to.Port())
 	isOnlyMember := func() bool {
 		live := a.engine.view.numLive.Load()
@@ -107,7 +107,7 @@ func (a *selfAnnouncer) reviseAddr(ctx context.Context, conn net.Conn, peer Addr
 	safeToMove := func() bool { return isOnlyMember() || to == a.initialAddr }
 	switch {
 	case to == current:
-	case addrRemoved:
+	case mayBeRemoved && isAddrRemoved(current.Addr(), interfaceAddrs):
 		moved := a.changeAddr(to)
 		if moved && current == a.initialAddr {
 			a.tasks.start(a.restoreInitialAddr)

@@ -118,6 +118,19 @@ func hasUsableAddr(own []interfaceAddr, addr netip.Addr) bool {
 	return slices.ContainsFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && !a.tentative })
 }
 
+// isAddrRemoved reports whether the host no longer has addr in a usable state. list returns the
+// host's addresses, like interfaceAddrs. An address that a list lacks may only have been skipped,
+// because another address or interface was removed at that moment, and the system does not always
+// report that. The address therefore has to be missing from two lists in a row.
+func isAddrRemoved(addr netip.Addr, list func() ([]interfaceAddr, error)) bool {
+	for range 2 {
+		if own, err := list(); err != nil || hasUsableAddr(own, addr) {
+			return false
+		}
+	}
+	return true
+}
+
 // stableAddr returns a permanent address in the same subnet if addr is temporary and own contains
 // one. Otherwise it returns addr.
 func stableAddr(own []interfaceAddr, addr netip.Addr) netip.Addr {

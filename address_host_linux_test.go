@@ -3,6 +3,7 @@ package memberlist
 // This file tests the listing and ranking of real interface addresses, in network namespaces.
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -97,6 +98,36 @@ func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
 		require.NoError(t, err)
 		require.Less(t, after.Mallocs-before.Mallocs, uint64(100*pairs))
 	})
+}
+
+// The kernel may mark any message of an interrupted dump, including the one that ends it.
+func TestNetlinkDumpIsRepeatedIfInterrupted(t *testing.T) {
+	table := func(addrFlags, doneFlags uint16) []byte {
+		b, err := binary.Append(nil, binary.NativeEndian, []unix.NlMsghdr{
+			{Len: unix.NLMSG_HDRLEN, Type: unix.RTM_NEWADDR, Flags: unix.NLM_F_MULTI | addrFlags},
+			{Len: unix.NLMSG_HDRLEN, Type: unix.NLMSG_DONE, Flags: unix.NLM_F_MULTI | doneFlags},
+		})
+		require.NoError(t, err)
+		return b
+	}
+	complete, marked, markedAtEnd := table(0, 0), table(unix.NLM_F_DUMP_INTR, 0), table(0, unix.NLM_F_DUMP_INTR)
+	for name, test := range map[string]struct {
+		dumps [][]byte
+		want  error
+	}{
+		"complete":           {[][]byte{complete}, nil},
+		"interrupted twice":  {[][]byte{marked, markedAtEnd, complete}, nil},
+		"always interrupted": {slices.Repeat([][]byte{marked}, maxDumpAttempts), errDumpInterrupted},
+	} {
+		numDumps := 0
+		messages, err := readNetlinkDump(func() ([]byte, error) {
+			numDumps++
+			return test.dumps[numDumps-1], nil
+		})
+		require.Equal(t, test.want, err, name)
+		require.Equal(t, len(test.dumps), numDumps, name)
+		requireLen(t, messages, 2, name)
+	}
 }
 
 // A systemd unit can forbid the netlink sockets through which addresses are listed

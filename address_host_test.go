@@ -3,6 +3,7 @@ package memberlist
 // This file tests the ranking of the host's interface addresses.
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"strings"
@@ -132,4 +133,32 @@ func TestAdvertiseAddrComesFromInterfaces(t *testing.T) {
 	require.NoError(t, err)
 	requireLen(t, found, net.IPv6len, "W72: want the 16-byte form for a detected address")
 	require.True(t, hasUsableAddr(own, addrPortOf(found, 0).Addr()))
+}
+
+// A list can lack an address that the host still has, if another address is removed meanwhile.
+func TestAdvertisedAddressIsRemovedOnlyIfTwoListsLackIt(t *testing.T) {
+	addr := netip.MustParseAddr("fd00:1::1")
+	type result struct {
+		own []interfaceAddr
+		err error
+	}
+	present := result{own: []interfaceAddr{{Prefix: netip.PrefixFrom(addr, 64)}}}
+	missing, failed := result{}, result{err: errors.New("interrupted")}
+	for name, test := range map[string]struct {
+		lists     []result
+		isRemoved bool
+	}{
+		"present":            {[]result{present}, false},
+		"skipped once":       {[]result{missing, present}, false},
+		"first list failed":  {[]result{failed, missing}, false},
+		"second list failed": {[]result{missing, failed}, false},
+		"removed":            {[]result{missing, missing}, true},
+	} {
+		list := func() ([]interfaceAddr, error) {
+			next := test.lists[0]
+			test.lists = test.lists[1:]
+			return next.own, next.err
+		}
+		require.Equal(t, test.isRemoved, isAddrRemoved(addr, list), name)
+	}
 }
