@@ -28,6 +28,7 @@ type membership struct {
 	unixOffset  uint64       // wall-clock time at instant 0, in nanoseconds since the Unix epoch
 
 	verifiedSubnets verifiedSubnets
+	peerIndex       peerIndex
 }
 
 // lookup returns the record of the named node, which may be gone. It returns nil if the node is
@@ -519,17 +520,71 @@ func (m *member) toNodeRecord(now instant) nodeRecord {
 // Picking members as targets: at random, or from the nodes that a NodeSelectionDelegate has
 // selected.
 
+// maxScannedPerPick limits the records that are examined in one search for verified or unverified
+// members, because few members or none may pass the filter.
+const maxScannedPerPick = 1000
+
 // pickVerifiedFirst picks up to k distinct random members that pass filter. It prefers verified
-// members, because the others may be forged. It scans a bounded number of records, because there
-// may be thousands of suspects at the same time, each of which needs relays and none of which can
-// serve as one.
+// members, because the others may be forged. It scans a bounded number of records.
 func (ms *membership) pickVerifiedFirst(k int, filter func(*member) bool) []*member {
-	const maxScanned = 1000
-	verified := ms.pickRandomBounded(maxScanned, k, func(m *member) bool { return m.isVerified() && filter(m) })
-	unverified := ms.pickRandomBounded(maxScanned, k-len(verified), func(m *member) bool {
+	verified := ms.pickRandomBounded(maxScannedPerPick, k, func(m *member) bool { return m.isVerified() && filter(m) })
+	unverified := ms.pickRandomBounded(maxScannedPerPick, k-len(verified), func(m *member) bool {
 		return !m.isVerified() && filter(m)
 	})
 	return append(verified, unverified...)
+}
+
+// peerIndex lists the alive peers during a step that picks peers many times. Thousands of suspects
+// can be probed in one step. Each needs relays and none can serve as one, so without the index every
+// probe would scan the same suspects again. core.finishStep resets the index.
+type peerIndex struct {
+	numPicks   int // calls to pickPeers in the current step
+	verified   []*member
+	unverified []*member
+}
+
+// maxUnindexedPicks is the number of calls to pickPeers after which a step builds the peerIndex.
+// Building it visits every member, which does not pay off for a few probes.
+const maxUnindexedPicks = 256
+
+// pickPeers is like pickVerifiedFirst for a filter that accepts only alive peers.
+func (ms *membership) pickPeers(k int, filter func(*member) bool) []*member {
+	index := &ms.peerIndex
+	index.numPicks++
+	if index.numPicks <= maxUnindexedPicks {
+		return ms.pickVerifiedFirst(k, filter)
+	}
+	if index.numPicks == maxUnindexedPicks+1 {
+		ms.buildPeerIndex()
+	}
+	verified := ms.pickAmong(index.verified, k, filter)
+	return append(verified, ms.pickAmong(index.unverified, k-len(verified), filter)...)
+}
+
+// buildPeerIndex adds the alive peers to the peerIndex.
+func (ms *membership) buildPeerIndex() {
+	index := &ms.peerIndex
+	for _, m := range ms.table.order {
+		switch {
+		case !ms.isPeer(m):
+		case m.isVerified():
+			index.verified = append(index.verified, m)
+		default:
+			index.unverified = append(index.unverified, m)
+		}
+	}
+}
+
+// pickAmong is like pickRandomBounded for a list other than the member table. It reorders list.
+func (ms *membership) pickAmong(list []*member, k int, filter func(*member) bool) (chosen []*member) {
+	for i := 0; i < min(maxScannedPerPick, len(list)) && len(chosen) < k; i++ {
+		j := i + ms.rng.IntN(len(list)-i)
+		list[i], list[j] = list[j], list[i]
+		if filter(list[i]) {
+			chosen = append(chosen, list[i])
+		}
+	}
+	return chosen
 }
 
 // pickRandom picks up to k distinct random members that pass filter.
