@@ -32,7 +32,8 @@ type searcher struct {
 	mu          sync.Mutex
 	summary     summary
 	hasFailed   map[search.Check]bool
-	numFailures int
+	numFailures int      // includes those whose plans are still being shrunk
+	failures    []string // the violations that fail the search
 	knownLimits []string // the violations that the baseline commit has too
 	notes       []string // the other findings that are not failures
 }
@@ -153,7 +154,7 @@ func (s *searcher) report(e *search.Examiner, t task, f search.Finding) {
 	if isFirst && !t.plan.IsFromCorpus {
 		f = s.shrink(e, f)
 	}
-	fmt.Print(s.describe(t, f, replays))
+	s.record(&s.failures, s.describe(t, f, replays))
 }
 
 // describe returns a line about a violation, and a line with the command that replays it. The rest
@@ -236,9 +237,11 @@ func (s *searcher) writeSummary() error {
 	checks := search.RandomPlanChecks(s.baselines)
 	text := s.summary.tables(checks)
 	if s.out != "" {
+		slices.Sort(s.failures)
 		slices.Sort(s.knownLimits)
 		slices.Sort(s.notes)
-		text = report.Provenance(s.searchCommand()) + "\n" + text + "\n" + strings.Join(slices.Concat(s.knownLimits, s.notes), "")
+		findings := strings.Join(slices.Concat(s.failures, s.knownLimits, s.notes), "")
+		text = report.Provenance(s.searchCommand()) + "\n" + text + "\n" + findings
 	}
 	err := report.Write(s.out, "search.txt", text)
 	if len(s.only) == 0 {
