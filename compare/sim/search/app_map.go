@@ -20,7 +20,7 @@ type mapSharer struct {
 // the map to a Delegate that does the same without Reconcile.
 func newMapSharer(a *app) (sharer, node.Delegate) {
 	m := &mapSharer{app: a}
-	name := nameOf(a.process.Number)
+	name := a.sim.nameOf(a.process.Number)
 	library, isExtended := a.version.library().(node.ExtendedLibrary)
 	if !isExtended {
 		d := mapDelegate{m}

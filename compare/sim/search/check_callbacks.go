@@ -12,7 +12,7 @@ import (
 // simulation.mu.
 func (a *app) recordBreach(format string, args ...any) {
 	if a.breach == "" {
-		a.breach = fmt.Sprintf("at %s, %s ", a.sim.Net.Now(), nameOf(a.process.Number)) + fmt.Sprintf(format, args...)
+		a.breach = fmt.Sprintf("at %s, %s ", a.sim.Net.Now(), a.sim.nameOf(a.process.Number)) + fmt.Sprintf(format, args...)
 	}
 }
 

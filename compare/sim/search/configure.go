@@ -18,7 +18,7 @@ import (
 func (s *simulation) baseOptions(number int) node.Options {
 	su := s.setup
 	o := node.Options{
-		Name: nameOf(number), Preset: su.Preset, Settings: su.configSettings,
+		Name: s.nameOf(number), Preset: su.Preset, Settings: su.configSettings,
 		Streams: su.Host == hostStreams, EnableCompression: su.Compress, UsesInvalidates: su.Unnamed,
 		NoReconnect: su.NoReconnect,
 	}
@@ -81,6 +81,12 @@ func (s *simulation) newAddr() netip.AddrPort {
 		return netip.AddrPortFrom(netip.MustParseAddr("10.1.1.1"), 7000+uint16(ip[2])<<8+uint16(ip[3]))
 	}
 	return addr
+}
+
+// fixedAddr returns the address of a node that is named after its address. newAddr never returns
+// such an address.
+func fixedAddr(number int) netip.AddrPort {
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 200, byte(number >> 8), byte(number)}), 7946)
 }
 
 // configureEndpoint applies the setup's transport behavior and address translation to a process.

@@ -93,6 +93,7 @@
 // Only other tests cover the following:
 //
 //   - DNS, because all seeds are addresses.
+//   - Two clusters that share a pool of addresses, because a plan has only one cluster.
 //   - Config.Changes, because the applications use only the event delegate.
 //   - Wall clocks, because all nodes share one clock that never steps.
 //   - A process that stops completely. A stall holds its traffic, and in some runs delays the

@@ -106,6 +106,12 @@ var unusualDimensions = []dimension{
 	{"Config.RequireNodeNames", 0.03, "true"},
 }
 
+// independentDimensions apply to every plan, and do not influence its steps. They have a random
+// source of their own, so adding one does not change the rest of the plan that a seed determines.
+var independentDimensions = []dimension{
+	{"AddressNames", 0.15, "true"},
+}
+
 // Draw returns the plan that a seed determines.
 func Draw(seed uint64) Plan {
 	rng := simnet.Random(seed, "plan")
@@ -125,6 +131,7 @@ func Draw(seed uint64) Plan {
 		p.Steps = append(p.Steps, d.anyStep())
 	}
 	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
+	p.drawSettings(simnet.Random(seed, "independent settings"), independentDimensions)
 	return p
 }
 

@@ -32,7 +32,7 @@ func TestPlansUseEverySettingAndStep(t *testing.T) {
 	for seed := range uint64(5000) {
 		all.WriteString(" " + Draw(seed).String() + " ")
 	}
-	dimensions := slices.Clone(ordinaryDimensions)
+	dimensions := slices.Concat(ordinaryDimensions, independentDimensions)
 	for _, a := range aims {
 		dimensions = append(dimensions, a.dimensions...)
 	}

@@ -32,6 +32,10 @@ type Setup struct {
 	NoReconnect bool // Config.ReconnectInterval is 0, as under Serf, but the application does not reconnect either
 	Zones       bool // the even and the odd nodes form two zones of a ZoneSelection
 
+	// AddressNames names each node after its IP address, as EC2 does. A name identifies a node across
+	// its restarts, so the node then always returns at the same address.
+	AddressNames bool
+
 	RoundTrip     time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN
 	Bandwidth     int           // of each host's link, in bits per second
 	Bufferbloat   bool          // each stream can fill the queue of a link; otherwise the streams take turns
@@ -220,6 +224,8 @@ func (su *Setup) validate() error {
 		return errors.New("search: SlowNodes needs a SlowBandwidth, and at least one fast node")
 	case su.SharedIP && su.config.ProtocolVersion < 2:
 		return errors.New("search: SharedIP needs protocol version 2, because version 1 ignores the ports of peers")
+	case su.SharedIP && su.AddressNames:
+		return errors.New("search: AddressNames needs an IP address for each node, which SharedIP rules out")
 	case (su.SharedKeys || su.Deletions) && !su.hasMap():
 		return errors.New("search: SharedKeys and Deletions need a map")
 	case su.App == appNone && !hasOwnTransport:

@@ -68,6 +68,7 @@ type simulation struct {
 	// anymore.
 	mu             sync.Mutex
 	slots          []*slot
+	numbersByName  map[string]int
 	processes      []*process // all that were ever started
 	calls          []*call
 	writes         []*write          // by their IDs
@@ -99,7 +100,7 @@ func newSimulation(j Job, log io.Writer) (*simulation, error) {
 	s := &simulation{
 		Cluster: cluster.New[*app](o), plan: j.Plan, setup: su, subject: j.Subject, seed: j.Seed, log: log,
 		rotation: make(lock, 1), outcome: newOutcome(), numOtherGoroutines: runtime.NumGoroutine(),
-		deletions: make(map[string]*write),
+		deletions: make(map[string]*write), numbersByName: make(map[string]int),
 	}
 	s.history.now = s.Net.Now
 	s.history.hasLastingConnections = su.Host == hostCkit
@@ -117,6 +118,7 @@ func (s *simulation) addSlot() (number int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	number = len(s.slots)
+	s.numbersByName[s.nameOf(number)] = number
 	s.slots = append(s.slots, &slot{lock: make(lock, 1), endAbsence: s.history.beginFault(absence, number)})
 	return number
 }
@@ -137,13 +139,19 @@ func (s *simulation) isSubject(p *process) bool {
 // isMixed reports whether some nodes run another version than the subject.
 func (s *simulation) isMixed() bool { return s.versionOf(1) != s.subject }
 
-func nameOf(number int) string { return "n" + strconv.Itoa(number) }
+// nameOf returns the name of a node.
+func (s *simulation) nameOf(number int) string {
+	if s.setup.AddressNames {
+		return "ip-" + strings.ReplaceAll(fixedAddr(number).Addr().String(), ".", "-")
+	}
+	return "n" + strconv.Itoa(number)
+}
 
 // numberOf returns the number of the node with a name, and false if the name is forged. The caller
 // holds s.mu.
 func (s *simulation) numberOf(name string) (int, bool) {
-	number, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
-	return number, err == nil && number >= 0 && number < len(s.slots) && nameOf(number) == name
+	number, exists := s.numbersByName[name]
+	return number, exists
 }
 
 // locked calls f while it holds s.mu.
