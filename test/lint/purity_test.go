@@ -8,6 +8,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -167,6 +168,67 @@ func f(c chan int) {
 	}
 }
 
+// sharedVariables lists the package-level variables that may hold state, with the reason for each.
+// ARCHITECTURE.md states them too.
+var sharedVariables = map[string]string{
+	"queueRegistry": "a node has to find the queues of its Delegate, which passes on nothing but bytes",
+}
+
+// holdsState reports whether a declaration can carry state from one cluster to another. It also
+// looks into the package's own types that the declaration uses, except for those in seen.
+func (p *checkedPackage) holdsState(decl ast.Node, seen map[types.Object]bool) (found bool) {
+	ast.Inspect(decl, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.FuncLit, *ast.FuncType:
+			return false // what a function creates belongs to its caller
+		case *ast.ChanType:
+			found = true
+		case *ast.Ident:
+			object := p.Uses[n]
+			found = found || isListed(sharedStateNames, object)
+			if _, isType := object.(*types.TypeName); isType && !seen[object] {
+				seen[object] = true
+				if spec := p.typeSpec(object); spec != nil && p.holdsState(spec, seen) {
+					found = true
+				}
+			}
+		}
+		return !found
+	})
+	return found
+}
+
+// typeSpec returns the declaration of one of the package's own types, or nil for any other type.
+func (p *checkedPackage) typeSpec(object types.Object) *ast.TypeSpec {
+	for _, decl := range p.declarations() {
+		if group, ok := decl.(*ast.GenDecl); ok && group.Tok == token.TYPE {
+			for _, spec := range group.Specs {
+				if spec := spec.(*ast.TypeSpec); p.Defs[spec.Name] == object {
+					return spec
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// statefulVariables returns the names of the package-level variables that can carry state.
+func (p *checkedPackage) statefulVariables() (names []string) {
+	for _, decl := range p.declarations() {
+		group, ok := decl.(*ast.GenDecl)
+		if !ok || group.Tok != token.VAR {
+			continue
+		}
+		for _, spec := range group.Specs {
+			name := spec.(*ast.ValueSpec).Names[0].Name
+			if name != "_" && p.holdsState(spec, make(map[types.Object]bool)) {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
 // Several clusters can run in one process, each in its own synctest bubble, so no package-level
 // variable may carry state from one to another. Pools of plain buffers are allowed.
 func TestPackageVariablesHoldNoSharedState(t *testing.T) {
@@ -175,21 +237,21 @@ func TestPackageVariablesHoldNoSharedState(t *testing.T) {
 		if declarationName(decl) == "init" {
 			t.Errorf("%s: init function", fset.Position(decl.Pos()))
 		}
-		if variables, ok := decl.(*ast.GenDecl); !ok || variables.Tok != token.VAR {
-			continue
-		}
-		ast.Inspect(decl, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.FuncLit:
-				return false // what a function creates belongs to its caller
-			case *ast.ChanType:
-				t.Errorf("%s: channel at package level", fset.Position(n.Pos()))
-			case *ast.Ident:
-				if isListed(sharedStateNames, p.Uses[n]) {
-					t.Errorf("%s: %s at package level", fset.Position(n.Pos()), n.Name)
-				}
-			}
-			return true
-		})
 	}
+	require.ElementsMatch(t, slices.Collect(maps.Keys(sharedVariables)), p.statefulVariables())
+}
+
+func TestSharedStateCheckLooksIntoTypes(t *testing.T) {
+	p := typeCheck(parse("p.go", `package p
+import "sync"
+type inner struct{ mu sync.Mutex }
+type outer struct{ next *outer; in inner }
+var (
+	direct sync.Map
+	signal = make(chan int)
+	hidden outer
+	pool   = sync.Pool{New: func() any { return new(inner) }}
+	number = 1
+)`))
+	require.Equal(t, []string{"direct", "signal", "hidden"}, p.statefulVariables())
 }
