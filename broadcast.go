@@ -7,13 +7,15 @@ package memberlist
 //
 // SWIM spreads updates only by piggybacking them on pings and acks (see outbound.send). Like
 // hashicorp/memberlist, this library also sends them in dedicated gossip rounds, to a few members
-// every GossipInterval. It adds three extensions of its own:
+// every GossipInterval. It adds these extensions of its own:
 //
 //   - Rings. Updates do not go to random members, which would miss some, but to the node's
 //     successors on a set of hash rings (gossipRings). Probes choose their targets in the same way.
 //   - Echo suppression. An update that peers are spreading too is retransmitted less often, which
 //     saves packets (updateEchoSuppression).
 //   - Throttling. A node that sees signs of overload skips rounds (gossipThrottled).
+//   - Bursts. A round sends a backlog in several packets per target (broadcast_gossip_packets.go).
+//     User broadcasts are then repeated at the ordinary pace (broadcast_repeats.go).
 //
 // User broadcasts do not use the rings, but go to members in random round-robin order. On the
 // rings, a member receives only from its predecessors. If the application does not rebroadcast what
@@ -90,8 +92,8 @@ func (ds *disseminator) broadcast(name string, msg []byte, done func()) {
 // update if its origin has used up its quota; the other members then find the change by
 // comparing digests.
 //
-// Consecutive updates share a block of memory, since they leave the queue at about the same time.
-// This reduces the number of allocations to a tenth.
+// Consecutive updates share a block of memory, which saves allocations. They leave the queue at
+// about the same time, so one update does not retain the block for long.
 func (ds *disseminator) enqueue(name string, m interface{ appendTo([]byte) []byte }, origin *changeOrigin) {
 	const typicalSize, blockSize = 128, 1 << 10
 	if origin.updateQuota <= 0 {
@@ -181,12 +183,16 @@ func (ds *disseminator) nearestIdlePoll(at instant) instant {
 	return ds.nextRoundAt.add(max(at.sub(ds.nextRoundAt), 0).Round(ds.cfg.GossipInterval))
 }
 
+// packetsPerProbe is the number of packets per probe on which hashicorp/memberlist piggybacks user
+// broadcasts: a ping and an ack.
+const packetsPerProbe = 2
+
 // runExtraRound gossips in addition to the periodic rounds. User broadcasts get as many packets as
 // hashicorp/memberlist would have piggybacked them on.
 func (ds *disseminator) runExtraRound(now instant, trigger gossipTrigger) {
 	switch trigger {
 	case triggerProbeEnded:
-		ds.gossipUserBroadcasts(now, 2) // a ping and an ack
+		ds.gossipUserBroadcasts(now, packetsPerProbe)
 	case triggerPingReceived:
 		ds.gossipUserBroadcasts(now, 1) // an ack
 	case triggerUrgentUpdate:
@@ -335,8 +341,8 @@ func (ds *disseminator) appendUserTargets(now instant, nodes []*Node, k int) []*
 
 // nextRoundRobin returns the next k eligible members in round-robin order, or all of them if there
 // are fewer. The order is random, but no member is chosen twice before every member has been chosen
-// once. In a cluster of 13 nodes that do not rebroadcast, this raises the share of a node's
-// broadcasts that the least-served member receives from 38% to half.
+// once. If the application does not rebroadcast, the members then receive more even shares of a
+// node's broadcasts than with independent choices.
 //
 // A new cycle starts when the membership changes, because a new member would otherwise receive
 // nothing until the current cycle ends. That can happen in every round, so members are drawn one at

@@ -81,10 +81,6 @@
 // application switches to it with a replace directive, and a running cluster can switch one node at
 // a time.
 //
-// If your application queues many broadcasts at a time and does not also exchange that data as user
-// state, set Config.GossipBurst to 1. Otherwise a network outage of a second or two can lose the
-// whole backlog.
-//
 // # Further reading
 //
 // The repository has the manual:

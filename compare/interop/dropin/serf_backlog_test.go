@@ -1,0 +1,109 @@
+package dropin
+
+// This file tests real Serf agents with more events and queries than one packet can hold.
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"reflect"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+	"github.com/hashicorp/serf/serf"
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// serfPair is two agents, of which the first one writes.
+type serfPair struct {
+	writer      *serf.Serf
+	endpoint    *simnet.Endpoint // the writer's
+	numReceived atomic.Int32     // user events and queries at the second agent
+	numTooOld   atomic.Int32     // Serf's warnings about events and queries outside its window
+}
+
+// Write takes the agents' log.
+func (p *serfPair) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("received old")) {
+		p.numTooOld.Add(1)
+	}
+	return len(line), nil
+}
+
+func startSerfPair(t *testing.T) *serfPair {
+	p := new(serfPair)
+	network := newNetwork(t)
+	start := func(name string, events chan serf.Event) (*serf.Serf, *simnet.Endpoint) {
+		endpoint := network.Listen(network.NewAddr())
+		cfg := serf.DefaultConfig()
+		cfg.NodeName = name
+		cfg.LogOutput = p
+		cfg.EventCh = events
+		cfg.MemberlistConfig.LogOutput = io.Discard
+		cfg.MemberlistConfig.EnableCompression = false
+		cfg.MemberlistConfig.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](endpoint, false, false)
+		agent, err := serf.Create(cfg)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = agent.Shutdown() })
+		return agent, endpoint
+	}
+	events := make(chan serf.Event, 4096)
+	p.writer, p.endpoint = start("writer", nil)
+	reader, _ := start("reader", events)
+	go func() {
+		for {
+			select {
+			case event := <-events:
+				if _, isMemberEvent := event.(serf.MemberEvent); !isMemberEvent {
+					p.numReceived.Add(1)
+				}
+			case <-reader.ShutdownCh():
+				return
+			}
+		}
+	}()
+	_, err := p.writer.Join([]string{reader.Memberlist().LocalNode().Address()}, true)
+	require.NoError(t, err)
+	time.Sleep(5 * time.Second)
+	return p
+}
+
+// Serf's push/pull does not carry queries, so only gossip can deliver them.
+func TestSerfQueriesOutlastShortOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const numQueries = 100
+		p := startSerfPair(t)
+		p.endpoint.SetLoss(1, 1)
+		for i := range numQueries {
+			_, err := p.writer.Query("query", fmt.Append(nil, i), nil)
+			require.NoError(t, err)
+		}
+		time.Sleep(1500 * time.Millisecond)
+		p.endpoint.SetLoss(0, 0)
+		time.Sleep(20 * time.Second)
+		require.EqualValues(t, numQueries, p.numReceived.Load())
+	})
+}
+
+// Serf logs a warning for each copy of an event that is more than 512 behind the latest one.
+func TestSerfEventsAreNotRepeatedOutsideWindow(t *testing.T) {
+	if _, ok := reflect.TypeFor[memberlist.Config]().FieldByName("DisableGossipRepeats"); !ok {
+		t.Skip("hashicorp/memberlist falls behind at this rate")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		const numEvents = 1000
+		p := startSerfPair(t)
+		for i := range numEvents {
+			require.NoError(t, p.writer.UserEvent("event", fmt.Appendf(nil, "%070d", i), false))
+			time.Sleep(10 * time.Millisecond)
+		}
+		time.Sleep(time.Minute)
+		require.EqualValues(t, numEvents, p.numReceived.Load())
+		require.Zero(t, p.numTooOld.Load())
+	})
+}
