@@ -40,7 +40,7 @@ record-real: ## * the part of record that needs an otherwise idle machine, and r
 	done
 	$(MAKE) -j1 -k SEED=$(SEED) bench-quick bench-idle hostile kernel-quick real-hosts
 
-page: ## generate docs/reference/measurements.md and the table in the README from results/
+page: ## generate docs/reference/measurements.md and the figures in the README from results/
 	$(GO) run ./cmd/page
 
 # Simulations in virtual time
@@ -64,7 +64,7 @@ compare-profiles: ## * failure detection under the host profiles
 compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
 	$(GO) run ./sim/data -seed $(SEED) -out results
 
-compare-backlog: ## * how fast a backlog of broadcasts spreads, and how much of it a short outage loses
+compare-backlog: ## * how fast a backlog of broadcasts spreads, what it costs, and how much of it a short fault loses
 	$(GO) run ./sim/cmd/compare -backlog -seed $(SEED) -seeds 25 -out results
 
 hostile: ## * hostile input

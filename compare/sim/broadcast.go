@@ -39,7 +39,7 @@ type gossiper struct {
 // newBroadcastCluster forms a cluster of gossipers and lets it settle.
 func newBroadcastCluster(options ClusterOptions) *broadcastCluster {
 	b := &broadcastCluster{}
-	for range options.Size {
+	for range options.Size + options.Spare {
 		b.seen = append(b.seen, map[int]bool{})
 	}
 	options.Delegate = func(number int) node.Delegate { return gossiper{cluster: b, number: number} }
@@ -73,13 +73,14 @@ func (b *broadcastCluster) sendBroadcast(sender, size int) {
 	b.Node(sender).Queue(msg)
 }
 
-// numDeliveries returns the number of receptions of all broadcasts, excluding duplicates.
-func (b *broadcastCluster) numDeliveries() int {
+// numDeliveries returns the number of broadcasts that some nodes have received, summed over those
+// nodes and excluding duplicates. None of the nodes may have sent a broadcast.
+func (b *broadcastCluster) numDeliveries(receivers []int) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	count := 0
-	for _, m := range b.sent {
-		count += m.received
+	for _, number := range receivers {
+		count += len(b.seen[number])
 	}
 	return count
 }

@@ -31,6 +31,10 @@ type Experiment struct {
 	Unformed    bool             // Run forms the cluster itself
 	Run         func(*Run)
 	Rows        []Row
+
+	// Program, if set, is the package of a worker that takes the place of Run. It embeds an
+	// application that imports hashicorp/memberlist, so it is built once with each library.
+	Program string
 }
 
 // Run is a single run of an experiment.

@@ -1,4 +1,5 @@
-// Package checkout extracts released commits of the library, and builds programs with them.
+// Package checkout extracts released commits of the library, and builds programs with them or with
+// the working tree in place of hashicorp/memberlist.
 package checkout
 
 import (
@@ -7,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -29,7 +31,7 @@ func BuildWithRelease(command, commit, out string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	modfile, err := writeModfile(module, source, out)
+	modfile, err := writeModfile(module, out, "-require="+releasePath+"@v0.0.0", "-replace="+releasePath+"="+source)
 	if err != nil {
 		return "", err
 	}
@@ -76,8 +78,8 @@ rm "$2/source.tar"`
 	return dir, nil
 }
 
-// writeModfile writes a copy of the module's go.mod that also requires the release.
-func writeModfile(module, source, out string) (string, error) {
+// writeModfile writes a copy of the module's go.mod, and applies the flags of "go mod edit" to it.
+func writeModfile(module, out string, edits ...string) (string, error) {
 	for _, name := range []string{"go.mod", "go.sum"} {
 		content, err := os.ReadFile(filepath.Join(module, name))
 		if err != nil {
@@ -88,7 +90,7 @@ func writeModfile(module, source, out string) (string, error) {
 		}
 	}
 	modfile := filepath.Join(out, "go.mod")
-	_, err := run(module, "go", "mod", "edit", "-require", releasePath+"@v0.0.0", "-replace", releasePath+"="+source, modfile)
+	_, err := run(module, slices.Concat([]string{"go", "mod", "edit"}, edits, []string{modfile})...)
 	return modfile, err
 }
 

@@ -5,10 +5,11 @@
 //	go run ./sim/cmd/compare -frontier 128 -out results  detection time versus false positives
 //	go run ./sim/cmd/compare -scale -out results         large clusters
 //	go run ./sim/cmd/compare -profiles -out results      faults under the host profiles
-//	go run ./sim/cmd/compare -backlog -out results       a backlog of broadcasts in a short outage
+//	go run ./sim/cmd/compare -backlog -out results       a backlog of broadcasts
 //
 // The experiments run in worker processes, one per CPU. The workers are copies of this executable,
-// so that each synctest bubble has its own CPU and heap.
+// so that each synctest bubble has its own CPU and heap. An experiment with a real application has a
+// worker of its own, which ignores -log.
 package main
 
 import (
@@ -18,6 +19,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"os"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -72,7 +74,7 @@ func main() {
 	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false positives in clusters of this `number` of nodes, with the LAN and Fast presets")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
 	flag.BoolVar(&o.profiles, "profiles", false, "measure failure detection under the host profiles")
-	flag.BoolVar(&o.backlog, "backlog", false, "measure a backlog of broadcasts, with and without a short outage")
+	flag.BoolVar(&o.backlog, "backlog", false, "measure a backlog of broadcasts, with and without short faults")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
 	flag.DurationVar(&o.limit, "limit", time.Hour, "maximum `time` for a single run")
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
@@ -131,6 +133,15 @@ func run(o options) error {
 	if err != nil {
 		return err
 	}
+	dir, err := os.MkdirTemp("", "compare-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	programs, err := sim.BuildPrograms(experiments(o), dir)
+	if err != nil {
+		return err
+	}
 	name, command, _ := result(o, nil)
 	provenance := report.Provenance(fmt.Sprintf("%s SEED=%d", command, o.firstSeed))
 	commit := report.Commit()
@@ -142,7 +153,7 @@ func run(o options) error {
 		}
 		outcomes = reusable(earlier, jobs, o.firstSeed, commit)
 	}
-	outcomes = append(outcomes, execute(o, jobs, commit)...)
+	outcomes = append(outcomes, execute(o, jobs, programs, commit)...)
 	slices.SortFunc(outcomes, func(a, b sim.Outcome) int {
 		return cmp.Or(cmp.Compare(a.Experiment, b.Experiment), cmp.Compare(a.Variant, b.Variant), cmp.Compare(a.Seed, b.Seed))
 	})
@@ -208,11 +219,15 @@ func plan(o options) ([]sim.Job, error) {
 
 // execute runs the jobs on workers and logs the progress. Each job gets a new process, so that its
 // heap can be measured, except for the many short jobs of the host profiles.
-func execute(o options, jobs []sim.Job, commit string) []sim.Outcome {
+func execute(o options, jobs []sim.Job, programs sim.Programs, commit string) []sim.Outcome {
 	var mu sync.Mutex
 	var outcomes []sim.Outcome
 	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale), fmt.Sprint("-profiles=", o.profiles), fmt.Sprint("-backlog=", o.backlog)}
 	worker.Each(o.workers, args, o.limit, jobs, func(w *worker.Worker, job sim.Job) {
+		if path := programs.Executable(job); path != "" {
+			w = &worker.Worker{Path: path, Limit: o.limit}
+			defer w.Stop()
+		}
 		outcome := sim.Outcome{Experiment: job.Experiment, Variant: job.Variant.Name, Seed: job.Seed}
 		if err := w.Do(job, &outcome); err != nil {
 			outcome.Error = err.Error()
