@@ -3,6 +3,8 @@ package test
 // This file tests the workflows for GitHub Actions, by reading them and by running single commands.
 
 import (
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -26,18 +28,48 @@ func TestWorkflowsUseSameGoVersion(t *testing.T) {
 	}
 }
 
+// sudoStandIn keeps only the variables that --preserve-env names. Like sudo-rs, it ignores that option
+// if it has no list. Like every sudo, it replaces PATH.
+const sudoStandIn = `
+	names=
+	case $1 in
+	--preserve-env) shift ;;
+	--preserve-env=*) names=${1#*=}; shift ;;
+	esac
+	for name in $(echo "$names" | tr , ' '); do
+		if value=$(printenv "$name"); then set -- "$name=$value" "$@"; fi
+	done
+	exec env -i PATH=/usr/bin:/bin "$@"`
+
+// The scripts need the runner's variables and its Go toolchain. .ci/nightly also needs each setting that
+// its comment lists, so that a setting in the workflow applies to all parts.
 func TestWorkflowsKeepEnvironmentUnderSudo(t *testing.T) {
-	// Like sudo, the stand-in replaces PATH even if it preserves the other variables.
-	const sudo = `
-		if [ "$1" = --preserve-env ]; then shift; else reset=-i; fi
-		exec env $reset PATH=/usr/bin:/bin "$@"`
-	const script = `echo "$CI $GITHUB_ACTIONS $GOTOOLCHAIN $MINUTES $(go version)"`
-	standIns := map[string]string{"sudo": sudo, "go": "echo selected", ".ci/run": script, ".ci/nightly": script}
-	for _, workflow := range []string{changeWorkflow, nightlyWorkflow} {
+	const script = "env; go version"
+	standIns := map[string]string{
+		"sudo": sudoStandIn, "go": "echo selected", ".ci/run": script, ".ci/nightly": script,
+	}
+	common := []string{"CI", "GITHUB_ACTIONS", "GOTOOLCHAIN"}
+	var settings []string
+	for _, match := range regexp.MustCompile(`(?m)^#   ([A-Z]+)=`).FindAllStringSubmatch(readFile(t, ".ci/nightly"), -1) {
+		settings = append(settings, match[1])
+	}
+	if len(settings) == 0 {
+		t.Fatal("the comment of .ci/nightly does not list any setting")
+	}
+	for workflow, names := range map[string][]string{
+		changeWorkflow:  common,
+		nightlyWorkflow: slices.Concat(common, settings),
+	} {
 		t.Run(workflow, func(t *testing.T) {
-			command := find(t, workflow, `(sudo .* \.ci/.*)`)
-			output, _ := runShell(t, standIns, "export CI=true GITHUB_ACTIONS=true GOTOOLCHAIN=local MINUTES=7; "+command)
-			requireInOrder(t, output, "true true local 7 selected")
+			exports := ""
+			for _, name := range names {
+				exports += "export " + name + "=kept\n"
+			}
+			command := find(t, workflow, `((?:settings=.*\s+)?sudo .* \.ci/.*)`)
+			output, _ := runShell(t, standIns, exports+command)
+			for _, name := range names {
+				requireInOrder(t, "\n"+output, "\n"+name+"=kept\n", "selected")
+			}
 		})
 	}
 }

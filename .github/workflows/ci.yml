@@ -30,8 +30,9 @@ jobs:
           go-version: ${{ env.GO_VERSION }}
           cache-dependency-path: "**/go.sum"
       - name: Run the checks as root, so that no test has to be skipped
-        # By default, sudo drops variables such as CI and GOTOOLCHAIN. It replaces PATH in any case.
-        run: sudo --preserve-env env "PATH=$PATH" HOME=/root "GOCACHE=$(go env GOCACHE)" "GOMODCACHE=$(go env GOMODCACHE)" .ci/run
+        # sudo drops most variables, and replaces PATH. The variables to keep are named, because sudo-rs
+        # ignores a bare --preserve-env.
+        run: sudo --preserve-env=CI,GITHUB_ACTIONS,GOTOOLCHAIN env "PATH=$PATH" HOME=/root "GOCACHE=$(go env GOCACHE)" "GOMODCACHE=$(go env GOMODCACHE)" .ci/run
 
   # Runs the demo and the tests as a user would, without preparing the machine.
   test:

@@ -61,8 +61,10 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y iproute2 nftables
           if [ "$PART" = cli ]; then sudo apt-get install -y serf; fi
-          # By default, sudo drops variables such as GITHUB_ACTIONS and GOTOOLCHAIN. It replaces PATH in any case.
-          sudo --preserve-env env "PATH=$PATH" HOME=/root .ci/nightly "$PART"
+          # sudo drops most variables, and replaces PATH. The variables to keep are named, because sudo-rs
+          # ignores a bare --preserve-env.
+          settings=FUZZ,N,FIRST,COUNT,MINUTES,TESTS,KERNEL,BENCH,OUT,RECORD # see .ci/nightly
+          sudo --preserve-env="CI,GITHUB_ACTIONS,GOTOOLCHAIN,$settings" env "PATH=$PATH" HOME=/root .ci/nightly "$PART"
       - name: Show the report
         if: always()
         run: cat bin/nightly/report.md >>"$GITHUB_STEP_SUMMARY"
