@@ -67,7 +67,7 @@ func (c *Case) Check(o Outcome) error {
 
 // Cases returns all cases in the order of the report.
 func Cases() []*Case {
-	return slices.Concat(membershipCases, claimCases, packetCases, streamCases, viewCases)
+	return slices.Concat(membershipCases, claimCases, growthCases, packetCases, streamCases, viewCases)
 }
 
 // Run runs the case with one library. If quick is set, it uses less input.

@@ -4,7 +4,6 @@ package hostile
 
 import (
 	"fmt"
-	"io"
 	"math"
 	"net"
 	"slices"
@@ -14,7 +13,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// claimCases send messages in the name of members, or about thousands of members.
+// claimCases send messages in the name of members, or about hundreds of forged members.
 var claimCases = []*Case{{
 	Name:  "forged-departures",
 	Title: "Forged leave messages",
@@ -55,29 +54,7 @@ var claimCases = []*Case{{
 	Bound: "Among the suspects at one address that never acked, 8 per second are sent the accusation. Per 16 times `ProbeTimeout`, 8 get the final probe before they are declared dead, and the rest wait until their suspicions expire. The remaining packets are the probes and gossip that every member receives.",
 	Why:   "A suspect is sent the accusation and probed again, so that it can refute. Thousands of suspects may share the address of a third party.",
 	run:   accusedUnverified, harmless: true,
-}, {
-	Name:  "list-of-departures",
-	Title: "Push/pull with 20,000 members that have left",
-	Input: "Two push/pulls with 20,000 forged members, all of which have left in the second",
-	Unit:  Times, What: "CPU time in 1 min, relative to 2,500 members", Limit: 24,
-	Bound: "Linear work gives ×8 and quadratic work ×64, and the check fails above ×24. Merging the list is linear, but evicting the tombstones beyond 4,096 is quadratic, so the check fails on some CPUs. However many members leave together, only one per `ProbeInterval` is pinged to check whether it is still running.",
-	Why:   "If a node scans the whole member list for each entry, the time is quadratic in the number of members, and the lock is held throughout.",
-	run:   func(s *testbed) Outcome { return cpuGrowth(s, 0, left) }, harmless: true,
-}, {
-	Name:  "list-of-suspects",
-	Title: "Push/pull with 20,000 suspects",
-	Input: "A push/pull with 20,000 forged members, all of them suspect",
-	Unit:  Times, What: "CPU time in 1 min, relative to 2,500 members", Limit: 24,
-	Bound: "The work is linear in the length of the list, and the check fails above ×24. Relays are chosen from at most a thousand members.",
-	Why:   "A suspect is probed, directly and indirectly, before it is declared dead. v0.7.0 drops suspects that it does not know.",
-	run:   func(s *testbed) Outcome { return cpuGrowth(s, suspect) }, harmless: true,
 }}
-
-// Member states as encoded in a push/pull.
-const (
-	suspect = 1
-	left    = 3
-)
 
 // startThree starts a cluster of three nodes.
 func (s *testbed) startThree() []*victim {
@@ -173,38 +150,4 @@ func sentToThird(s *testbed, once, often [][]byte) Outcome {
 	})
 	third.endpoint.Close()
 	return Outcome{Amount: float64(third.packets.Load() + connections.Load())}
-}
-
-// cpuGrowth returns the ratio of the CPU time for long member lists to the CPU time for lists an
-// eighth as long, which is eight if the work is linear. The lists are push/pulls of the same
-// members in each of the given states.
-func cpuGrowth(s *testbed, states ...byte) Outcome {
-	attacker := s.source(1)
-	few := pushPullCPU(s, attacker, 2500, states)
-	s.in, s.cpu = 0, 0
-	many := pushPullCPU(s, attacker, 20_000, states)
-	return Outcome{Amount: many.Seconds() / few.Seconds()}
-}
-
-// pushPullCPU returns the CPU time used during a minute in which a new node receives one push/pull
-// of length members for each state.
-func pushPullCPU(s *testbed, attacker *source, length int, states []byte) time.Duration {
-	v := s.startUnjoined(Setup{}, len(s.Up())+1)
-	defer v.Shutdown()
-	var lists [][]byte
-	for i, state := range states {
-		members := make([]wire.Member, length)
-		for k := range members {
-			members[k] = member(name(k), uint32(i+1))
-			members[k].State = state
-		}
-		lists = append(lists, wire.PushPull(members, false, nil))
-	}
-	s.measureCPU(func() {
-		for _, list := range lists {
-			_, _ = io.Copy(io.Discard, attacker.open(list, v))
-		}
-		time.Sleep(time.Minute)
-	})
-	return s.cpu
 }

@@ -9,5 +9,6 @@
 // real.
 //
 // Each case has a documented limit. The tests run the cases with small inputs and fail if this
-// library exceeds a limit.
+// library exceeds a limit. They skip the ratios of CPU times, which the part "hostile" of
+// .ci/nightly checks.
 package hostile

@@ -3,6 +3,7 @@
 //
 //	go run ./sim/cmd/hostile -out results           all cases; writes hostile.txt
 //	go run ./sim/cmd/hostile -run 'ping' -rounds 1  cases whose name matches
+//	go run ./sim/cmd/hostile -ratios                cases that check how CPU time grows
 //
 // Run it in the compare directory. Without -out it writes the report to standard output. It fails
 // if this library exceeds a limit.
@@ -25,6 +26,7 @@ import (
 
 type options struct {
 	run    *regexp.Regexp
+	ratios bool
 	rounds int
 	quick  bool
 	out    string
@@ -35,6 +37,7 @@ func main() {
 	log.SetPrefix("hostile: ")
 	pattern := flag.String("run", "", "run only the cases whose name matches this `regexp`")
 	var o options
+	flag.BoolVar(&o.ratios, "ratios", false, "run only the cases that measure a ratio of CPU times")
 	flag.IntVar(&o.rounds, "rounds", 3, "`number` of rounds for each case")
 	flag.BoolVar(&o.quick, "quick", false, "use small inputs, as in the tests")
 	report.OutVar(&o.out, "`directory` for hostile.txt")
@@ -57,7 +60,7 @@ func measure(t *testing.T, o options) error {
 	var results []hostile.Result
 	exceeded := 0
 	for _, c := range hostile.Cases() {
-		if !o.run.MatchString(c.Name) {
+		if !o.run.MatchString(c.Name) || (o.ratios && c.Unit != hostile.Times) {
 			continue
 		}
 		r := compare(t, c, o)
