@@ -63,3 +63,17 @@ func TestNightlyOldestRunsMakeTestWithVersionInREADME(t *testing.T) {
 	output, _ := nightly(t, `echo "$GOTOOLCHAIN ${0##*/} $*"`, "oldest")
 	requireInOrder(t, output, "## oldest: passed", "```\ngo1.", " make test\n")
 }
+
+// The workflow has a job for each listed part. The part must not overwrite the recorded results.
+func TestNightlyHostileFailsIfRatioIsExceeded(t *testing.T) {
+	parts, _ := nightly(t, "", "-list")
+	requireInOrder(t, parts, "\nhostile\n")
+
+	const exceeded = "hostile: list-of-moves: CPU time in 1 min, relative to 2,500 members: ×60, and the limit is ×24\n"
+	const requireArgs = `[ "$*" = "run -C compare ./sim/cmd/hostile -ratios -out $(realpath "$OUT")" ] || exit 0` + "\n"
+	output, passed := nightly(t, requireArgs+printing(exceeded)+"exit 1", "hostile")
+	requireInOrder(t, output, "## hostile: FAILED", exceeded)
+	if passed {
+		t.Error("the run passed although a ratio was exceeded")
+	}
+}
