@@ -46,7 +46,8 @@ var lessIsBetter = direction{less: regexp.MustCompile(``)}
 
 var simulationDirection = direction{
 	less: regexp.MustCompile(`^(time (to|until) |false positives|wrong member list entries|membership events|` +
-		`reports that the dead node|(packet |stream |packet and stream )?traffic |copies of each|missed deliveries|heap )`),
+		`reports that the dead node|(packet |stream |packet and stream )?traffic |copies of each|missed deliveries|heap |` +
+		`packets that the backlog adds)`),
 	more: regexp.MustCompile(`^(broadcasts that reach|deliveries made)`),
 }
 
@@ -183,7 +184,7 @@ var fileSpecs = []fileSpec{
 		labels:      []string{"Scenario"},
 		metric:      "Metric",
 		comparisons: []comparison{{"", "v0.7.0", "This library", simulationDirection}},
-		context:     []string{"GossipBurst 1"},
+		context:     []string{"Repeats off"},
 	}}},
 	{"data.txt", "Simulated", []tableSpec{{
 		labels: []string{"Scenario"},

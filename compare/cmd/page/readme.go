@@ -60,7 +60,12 @@ var headlines = []headline{
 	},
 	{
 		"One of 5 nodes queues 200 broadcasts: time until 95% are delivered",
-		"No outage: time until 95% of the deliveries are made",
+		"No fault: time until 95% of the deliveries are made",
+		backlogColumns,
+	},
+	{
+		"The same backlog: packets sent",
+		"No fault: packets",
 		backlogColumns,
 	},
 }

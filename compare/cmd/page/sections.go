@@ -38,8 +38,8 @@ const (
 		"The reference is v0.7.0, except for real dskit, where it is Grafana's fork. For the " +
 		"false positives and the convergence after real faults, v0.7.0 with rejoin is a " +
 		"second reference, and its figure follows a slash. Mixed clusters, the tuned v0.7.0 " +
-		"and `GossipBurst` 1 are not compared. *Unsent packets* are the packets that an " +
-		"application's transport drops or cannot deliver in one run."
+		"and `DisableGossipRepeats` are not compared. *Unsent packets* are the packets that " +
+		"an application's transport drops or cannot deliver in one run."
 )
 
 var libraryColumns = []column{{"v0.7.0", "v0.7.0"}, {"This library", "This library"}}
@@ -158,7 +158,8 @@ var sections = []section{
 			"plan in which a node fails. The table gives the share of such plans for the check " +
 			"that has the fewest. A search of 200 plans or more fails if that share is below 5%.\n\n" +
 			"A failed check counts as a violation even if the check is stricter than its " +
-			"guarantee. [Worse results](#worse-results) describes the failed checks.\n\n" +
+			"guarantee. [Worse results](#worse-results) lists the failed checks, and the search " +
+			"writes a command that replays each to [its record](../../compare/results/search.txt).\n\n" +
 			"The search also runs each plan with v0.7.0 and with a baseline commit of this " +
 			"library. It counts a worse result if a metric is several times worse than with " +
 			"either of them in repeated runs, unless the difference is a known cost.",
@@ -306,26 +307,37 @@ var sections = []section{
 		title: "A backlog of broadcasts",
 		text: "In a simulated cluster of five nodes, one node queues 200 broadcasts of 100 bytes at " +
 			"the same moment. Every node rebroadcasts each new message through a " +
-			"`TransmitLimitedQueue`, and there is no user state that would repair a loss. In the " +
-			"*outage*, everything that the sender sends is dropped for 1.5 s from that moment. " +
-			"The network does not lose any other packets. The scenario is chosen to show " +
-			"[the cost of bursts](costs.md#broadcasts): the " +
-			"outage is long enough to cover all transmissions of the backlog in bursts, but not " +
-			"at the pace of v0.7.0.\n\n" +
-			"A *delivery* is the first arrival of one broadcast at one of the four peers, and it " +
-			"is *lost* if it has not happened after a minute. Gossip picks its targets at random, " +
-			"so either library can lose a few of the 800 deliveries even without an outage. The " +
-			"time therefore runs from the queuing until 95% of the 800 are made.",
+			"`TransmitLimitedQueue`, and there is no user state that would repair a loss. This " +
+			"library sends the backlog in bursts, and then " +
+			"[repeats it](costs.md#repeats-after-a-burst) at the pace of v0.7.0. The last column " +
+			"shows the bursts alone.\n\n" +
+			"Each fault begins as the backlog is queued, and lasts 1.5 s. That time is chosen to " +
+			"cover all transmissions in bursts, but only the first ones at the pace of v0.7.0. An " +
+			"outage drops everything that the sender sends, or that the receiver is sent, and the " +
+			"network does not lose any other packets. The late peer is a sixth node. The last row " +
+			"runs five agents of real Serf on the simulated network. One agent sends 100 queries of " +
+			"100 bytes, which Serf's push/pull does not repair.\n\n" +
+			"A *delivery* is the first arrival of one broadcast at one peer. It is *lost* if it has " +
+			"not happened after a minute, when all queues are empty. Gossip picks its targets at " +
+			"random, so either library can lose a few deliveries even without a fault, and the " +
+			"times therefore run only until 95% are made. The packets are those that all nodes " +
+			"send in that minute, less those of the idle minute before it.",
 		file: "backlog.txt",
 		columns: []column{
 			{"v0.7.0", "v0.7.0"},
 			{"This library", "This library"},
-			{"This library, `GossipBurst` 1", "GossipBurst 1"},
+			{"This library with `DisableGossipRepeats`", "Repeats off"},
 		},
 		rows: []rowSelector{
-			{"Outage of 1.5 s: deliveries lost", `outage of 1.5 s.*\| missed`},
-			{"No outage: deliveries lost", `without an outage.*\| missed`},
-			{"No outage: time until 95% of the deliveries are made", `without an outage.*\| time until 95%`},
+			{"No fault: deliveries lost", `without a fault.*\| missed`},
+			{"No fault: time until 95% of the deliveries are made", `without a fault.*\| time until 95%`},
+			{"No fault: time until the sender's `NumQueued` is 0", `without a fault.*\| time until the sender`},
+			{"No fault: packets", `without a fault.*\| packets`},
+			{"Outage of the sender: deliveries lost", `^A node .* its outage.*\| missed`},
+			{"Outage of the sender: time until 95% of the deliveries are made", `^A node .* its outage.*\| time until 95%`},
+			{"Outage of a receiver: deliveries lost at that node", `a peer's outage.*\| missed`},
+			{"A peer joins late: deliveries lost at that node", `before a peer joins.*\| missed`},
+			{"Serf's queries, outage of the sender: deliveries lost", `^A Serf agent.*\| missed`},
 		},
 	},
 	{

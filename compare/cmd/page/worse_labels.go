@@ -45,7 +45,7 @@ var worseLabels = map[string]string{
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
 
 	// backlog.txt
-	"A node queues 200 broadcasts of 100 bytes as its outage of 1.5 s begins, N=5: missed deliveries": "1 of 5 nodes queues 200 broadcasts as its outage of 1.5 s begins: deliveries lost",
+	"A node queues 200 broadcasts of 100 bytes without a fault, N=5: packets that the backlog adds": "1 of 5 nodes queues 200 broadcasts: packets",
 
 	// performance.txt
 	"`SendReliable` of 1 MiB: plain, custom transport":              "`SendReliable` of 1 MiB without compression, on a transport that discards it: CPU time",
