@@ -37,7 +37,7 @@ func (s *simulation) awaitIdle() {
 	var bound time.Duration
 	var isStateSmall bool
 	s.locked(func() {
-		bound = s.healingBound()
+		bound = s.idleBound()
 		isStateSmall = s.fitsInStream() && s.transferTime(s.Net.Now()) <= su.config.ProbeTimeout/2
 	})
 	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || !isStateSmall || su.hasSlowTransport() {
@@ -65,11 +65,13 @@ func (s *simulation) awaitIdle() {
 	}
 }
 
-// observeActivity watches the cluster for ten probe intervals, and describes how it exceeds the
-// limits of an idle cluster. It returns an empty string if the cluster is idle.
+// numObservedIntervals is the number of probe intervals for which observeActivity watches.
+const numObservedIntervals = 10
+
+// observeActivity watches the cluster, and describes how it exceeds the limits of an idle cluster.
+// It returns an empty string if the cluster is idle.
 func (s *simulation) observeActivity() string {
 	const (
-		numIntervals  = 10
 		maxSends      = 4  // packets and streams per node and probe interval
 		maxGoroutines = 20 // per node, including those of the simulation
 	)
@@ -81,10 +83,10 @@ func (s *simulation) observeActivity() string {
 	for i, p := range running {
 		before[i] = countSends(p.App.extensions.Metrics())
 	}
-	s.advance(numIntervals * s.setup.config.ProbeInterval)
+	s.advance(numObservedIntervals * s.setup.config.ProbeInterval)
 	for i, p := range running {
 		metrics := p.App.extensions.Metrics()
-		if rate := (countSends(metrics) - before[i]) / numIntervals; rate > maxSends && s.setup.Loss == 0 {
+		if rate := (countSends(metrics) - before[i]) / numObservedIntervals; rate > maxSends && s.setup.Loss == 0 {
 			return fmt.Sprintf("%s sends %.1f times per probe interval", p.Name, rate)
 		}
 		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "streams_open", "streams_memory_bytes"} {

@@ -34,6 +34,9 @@ type write struct {
 	finished    chan struct{} // closed when the origin's TransmitLimitedQueue is done with it
 	finishedAt  time.Duration // when that happened
 	numFinished int
+
+	numTransmissions int           // how often the origin's TransmitLimitedQueue has returned the write
+	reachedLimitAt   time.Duration // when that number reached the retransmit limit; only repeats follow
 }
 
 func (w *write) String() string {
@@ -78,6 +81,7 @@ func (s *simulation) apply(w *write) *write {
 	p := w.origin
 	w.at = s.Net.Now()
 	w.replacedAt = never
+	w.reachedLimitAt = never
 	w.finished = make(chan struct{})
 	s.locked(func() {
 		w.id = len(s.writes)
