@@ -808,6 +808,7 @@ func TestGossipBurstSendsBacklog(t *testing.T) {
 		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.Delegate = &hookDelegate{broadcasts: queue.GetBroadcasts}
 			cfg.EnableCompression, cfg.RetransmitMult = false, 1
+			cfg.DisableGossipRepeats = true // a queue with a limit of 1 otherwise gets no bursts
 		})
 		p := c.addFakePeer("p", nil)
 		p.announceTo(m)

@@ -69,6 +69,9 @@ func (cfg *Config) gossipPeriod() time.Duration {
 	return cfg.GossipInterval
 }
 
+// repeatsBursts reports whether user broadcasts are sent in bursts, and then repeated.
+func (cfg *Config) repeatsBursts() bool { return cfg.GossipBurst > 1 && !cfg.DisableGossipRepeats }
+
 // hasGossipRounds reports whether dedicated gossip rounds are enabled. Without them, updates are
 // only piggybacked on other packets.
 func (cfg *Config) hasGossipRounds() bool { return cfg.GossipInterval > 0 && cfg.GossipNodes > 0 }

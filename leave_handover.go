@@ -178,6 +178,8 @@ type handover struct {
 	state      []byte         // the result of LocalState
 	unacked    handoverData   // the broadcasts that were taken, and that no member has acked
 
+	canceledRepeats []finisher // see finishCanceledRepeats
+
 	declined map[Address]bool // the members that have declined in any round
 	absent   map[Address]bool // the nodes that were last found to have exited, or to be still gone
 	died     map[Address]bool // the members that were declared dead while the data was unacked
@@ -221,6 +223,7 @@ func (h *handover) run(ctx context.Context) handoverResult {
 		// What earlier leavers have handed over can only be delivered locally.
 		h.result.err = cmp.Or(h.result.err, s.backlog.drain(ctx))
 	}
+	h.finishCanceledRepeats(ctx)
 	return h.result
 }
 

@@ -19,11 +19,12 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// serfPair is two agents, of which the first one writes.
+// serfPair is two agents: a writer whose network may fail, and a reader.
 type serfPair struct {
 	writer      *serf.Serf
+	reader      *serf.Serf
 	endpoint    *simnet.Endpoint // the writer's
-	numReceived atomic.Int32     // user events and queries at the second agent
+	numReceived atomic.Int32     // user events and queries at the reader
 	numTooOld   atomic.Int32     // Serf's warnings about events and queries outside its window
 }
 
@@ -54,7 +55,7 @@ func startSerfPair(t *testing.T) *serfPair {
 	}
 	events := make(chan serf.Event, 4096)
 	p.writer, p.endpoint = start("writer", nil)
-	reader, _ := start("reader", events)
+	p.reader, _ = start("reader", events)
 	go func() {
 		for {
 			select {
@@ -62,12 +63,12 @@ func startSerfPair(t *testing.T) *serfPair {
 				if _, isMemberEvent := event.(serf.MemberEvent); !isMemberEvent {
 					p.numReceived.Add(1)
 				}
-			case <-reader.ShutdownCh():
+			case <-p.reader.ShutdownCh():
 				return
 			}
 		}
 	}()
-	_, err := p.writer.Join([]string{reader.Memberlist().LocalNode().Address()}, true)
+	_, err := p.writer.Join([]string{p.reader.Memberlist().LocalNode().Address()}, true)
 	require.NoError(t, err)
 	time.Sleep(5 * time.Second)
 	return p
@@ -87,6 +88,26 @@ func TestSerfQueriesOutlastShortOutage(t *testing.T) {
 		p.endpoint.SetLoss(0, 0)
 		time.Sleep(20 * time.Second)
 		require.EqualValues(t, numQueries, p.numReceived.Load())
+	})
+}
+
+// Concurrent writers share Lamport times, so a queue can hold more than 512 queries that are all
+// inside Serf's window.
+func TestSerfQueriesOfSeveralWritersOutlastShortOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const numQueries = 400
+		p := startSerfPair(t)
+		p.endpoint.SetLoss(0, 1) // the writer still receives the other agent's queries
+		for i := range numQueries {
+			for _, agent := range []*serf.Serf{p.writer, p.reader} {
+				_, err := agent.Query(agent.LocalMember().Name, fmt.Append(nil, i), nil)
+				require.NoError(t, err)
+			}
+		}
+		time.Sleep(3500 * time.Millisecond)
+		p.endpoint.SetLoss(0, 0)
+		time.Sleep(2 * time.Minute)
+		require.EqualValues(t, 2*numQueries, p.numReceived.Load())
 	})
 }
 
