@@ -31,10 +31,12 @@ func findAdvertiseAddr() (net.IP, error) {
 		}
 	}
 	own, err := interfaceAddrs()
-	if err != nil { // a sandbox may forbid listing the interfaces
+	if err != nil { // a sandbox may forbid listing the addresses, or the list may be incomplete
 		err = fmt.Errorf("failed to list the addresses of this machine: %w", err)
 		for _, source := range routed {
-			own = append(own, interfaceAddr{Prefix: netip.PrefixFrom(source, source.BitLen())})
+			if !slices.ContainsFunc(own, func(a interfaceAddr) bool { return a.Addr() == source }) {
+				own = append(own, interfaceAddr{Prefix: netip.PrefixFrom(source, source.BitLen())})
+			}
 		}
 	}
 	chosen := bestAdvertiseAddr(own, routed)
