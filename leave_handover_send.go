@@ -32,6 +32,7 @@ const (
 var (
 	errHandoverDeclined = errors.New("the member declined the handover")
 	errHandoverUnwanted = errors.New("the member does not take user data")
+	errOtherCluster     = errors.New("the former member may belong to another cluster now")
 	errStillGone        = errors.New("the former member has not come back")
 	errIneligible       = errors.New("the former member is running, but cannot be given the data")
 	errNoReceipt        = errors.New("the member did not accept the handover request")
@@ -132,7 +133,7 @@ func transferStatusOf(err error) transferStatus {
 		return transferAcked
 	case err == errHandoverDeclined:
 		return transferDeclined
-	case err == errHandoverUnwanted:
+	case err == errHandoverUnwanted, err == errOtherCluster:
 		return transferUnwanted
 	case err == errStillGone:
 		return transferAbsent
@@ -224,12 +225,12 @@ func (t *transfer) attemptFormerMember(ctx context.Context) error {
 		return errIneligible
 	}
 	t.reportAcked(ctx, transferStreaming, 0)
-	sameCluster, err := t.service.streams.verifyCluster(ctx, t.node)
+	sameCluster, err := t.service.streams.verifyCluster(ctx, t.node, coreQueries.mayHandOverTo)
 	if err != nil {
 		return err
 	}
 	if !sameCluster {
-		return errHandoverUnwanted
+		return errOtherCluster
 	}
 	if t.promotion != nil {
 		if err := t.awaitPromotion(ctx); err != nil {

@@ -6,14 +6,20 @@ package memberlist
 
 import (
 	"encoding/hex"
+	"fmt"
+	"net/netip"
+	"slices"
 	"strings"
 )
 
 // inSameCluster reports whether states, the remote state of the lost node n, shows that n still
-// belongs to this cluster. It does if n has no other live members, or if it lists another node that
-// both sides have known.
+// belongs to this cluster. It does if it lists another node for which isSharedNode holds.
+//
+// It also does if n has no other live members, or only such as the local node has just declared dead.
+// That is the view of a seed that has restarted, and of the nodes that restarted with it and joined
+// it.
 func (rc *reconnector) inSameCluster(now instant, n *Node, states []pushNodeState) bool {
-	alone := true
+	hasOtherMembers := false
 	for i := range states {
 		s := &states[i]
 		if s.Name.equals(n.Name) {
@@ -22,9 +28,25 @@ func (rc *reconnector) inSameCluster(now instant, n *Node, states []pushNodeStat
 		if rc.isSharedNode(now, s) {
 			return true
 		}
-		alone = alone && !isMember(s.State)
+		if isMember(s.State) && !rc.tombstoneFor(s).isRecentlyDead() {
+			hasOtherMembers = true
+		}
 	}
-	return alone
+	return !hasOtherMembers
+}
+
+// mayHandOverTo reports whether a leaving node may send its data to the former member n, whose remote
+// state is states.
+//
+// A handover does not merge clusters, and gossip goes to a recently dead node without any check. For
+// such a node, a tombstone for any other node in states is therefore proof enough. The peers of an
+// isolated node may have no better proof, because without reconnecting they soon stop listing it.
+func (rc *reconnector) mayHandOverTo(now instant, n *Node, states []pushNodeState) bool {
+	hasTombstone := func(s pushNodeState) bool { return !s.Name.equals(n.Name) && rc.tombstoneFor(&s) != nil }
+	if rc.tombstones.get(borrow(n.Name)).isRecentlyDead() && slices.ContainsFunc(states, hasTombstone) {
+		return true
+	}
+	return rc.inSameCluster(now, n, states)
 }
 
 // isSharedNode reports whether a peer's entry describes a node that the local node knows by name and
@@ -36,11 +58,27 @@ func (rc *reconnector) inSameCluster(now instant, n *Node, states []pushNodeStat
 // after it has left, so that it can hand its data over.
 func (rc *reconnector) isSharedNode(now instant, s *pushNodeState) bool {
 	if m := rc.table.find(s.Name); m != nil && m.node.hasAddress(s.Addr, s.Port) {
+		// Gone is 0 for the peer's members, and in every entry from hashicorp/memberlist, which lists a
+		// dead node only briefly.
 		wasInBothViews := s.Gone <= secondsSince(now, m.knownSince())
 		return wasInBothViews || !m.node.isNamedAfterAddress()
 	}
-	ts := rc.tombstones.get(s.Name)
-	return ts != nil && ts.node.hasAddress(s.Addr, s.Port) && !ts.node.isNamedAfterAddress()
+	ts := rc.tombstoneFor(s)
+	return ts != nil && !ts.node.isNamedAfterAddress()
+}
+
+// tombstoneFor returns the tombstone with the name and address of a peer's entry, or nil.
+func (rc *reconnector) tombstoneFor(s *pushNodeState) *tombstone {
+	if ts := rc.tombstones.get(s.Name); ts != nil && ts.node.hasAddress(s.Addr, s.Port) {
+		return ts
+	}
+	return nil
+}
+
+// isRecentlyDead reports whether the node of ts has died, rather than left, within about
+// GossipToTheDeadTime. ts may be nil.
+func (ts *tombstone) isRecentlyDead() bool {
+	return ts != nil && ts.recent && ts.state() == StateDead
 }
 
 // isNamedAfterAddress reports whether the name of n contains its IP address and no unique ID, as
@@ -52,7 +90,7 @@ func (n *Node) isNamedAfterAddress() bool {
 		return false
 	}
 	name := separatorsToDots(strings.ToLower(n.Name))
-	for _, spelling := range []string{addr.String(), addr.StringExpanded(), hex.EncodeToString(addr.AsSlice())} {
+	for _, spelling := range spellingsOf(addr) {
 		before, after, found := strings.Cut(name, separatorsToDots(spelling))
 		isInLongerNumber := strings.TrimRight(before, decimalDigits) != before ||
 			strings.TrimLeft(after, decimalDigits) != after
@@ -61,6 +99,18 @@ func (n *Node) isNamedAfterAddress() bool {
 		}
 	}
 	return false
+}
+
+// spellingsOf returns the usual ways to write addr in a name, apart from the choice of separators.
+func spellingsOf(addr netip.Addr) []string {
+	b := addr.AsSlice()
+	spellings := []string{addr.String(), hex.EncodeToString(b)}
+	if addr.Is6() {
+		return append(spellings, addr.StringExpanded())
+	}
+	padded := fmt.Sprintf("%03d.%03d.%03d.%03d", b[0], b[1], b[2], b[3])
+	reversed := fmt.Sprintf("%d.%d.%d.%d", b[3], b[2], b[1], b[0])
+	return append(spellings, padded, reversed)
 }
 
 const (

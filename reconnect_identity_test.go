@@ -20,6 +20,7 @@ func TestNodeIsNamedAfterAddress(t *testing.T) {
 				"10.0.0.5", "10.0.0.5:7946", "10_0_0_5_17946", "[::ffff:10.0.0.5]:7946", "tcp://10.0.0.5:80",
 				"ip-10-0-0-5", "ip-10-0-0-5.ec2.internal", "ip-10-0-0-5.us-west-2.compute.internal",
 				"10-0-0-5.shop.pod.cluster.local", "cache@10.0.0.5", "node10.0.0.5", "IP-0A000005",
+				"ip-010-000-000-005", "5.0.0.10.pods.example",
 			},
 			not: []string{
 				"", "web-5", "db1:7946", "10.0.0.6", "10.0.0.50", "110.0.0.5", "ip-10-0-0-5-9f86d081",

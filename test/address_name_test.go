@@ -60,14 +60,24 @@ func (p *addressPool) startCluster(numbers ...int) []*memberlist.Memberlist {
 // Two nodes of one cluster crash, and two nodes of another cluster get their addresses. Each of the
 // two then lists a second name for which the first cluster has a tombstone.
 func TestAddressNamesKeepClustersSeparate(t *testing.T) {
-	for _, nameFormat := range []string{hostPortName, "ip-127-0-0-1-%d.ec2.internal"} {
-		t.Run(nameFormat, func(t *testing.T) {
+	for name, test := range map[string]struct {
+		nameFormat string
+		reuseAfter time.Duration
+	}{
+		"host and port":     {hostPortName, 2 * time.Minute},
+		"EC2":               {"ip-127-0-0-1-%d.ec2.internal", 2 * time.Minute},
+		"recent tombstones": {hostPortName, 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
-				pool := newAddressPool(c, nameFormat)
+				pool := newAddressPool(c, test.nameFormat)
 				ours, other := pool.startCluster(1, 2, 3, 4), pool.startAt(5, nil)
 				require.NoError(t, ours[2].Shutdown())
 				require.NoError(t, ours[3].Shutdown())
-				time.Sleep(2 * time.Minute)
+				waitUntil(t, time.Minute, "both nodes are dead", func() bool {
+					return ours[0].NumMembers() == 2 && ours[1].NumMembers() == 2
+				})
+				time.Sleep(test.reuseAfter)
 				pool.startAt(3, other)
 				pool.startAt(4, other)
 				time.Sleep(2 * time.Minute)
@@ -130,6 +140,46 @@ func TestAddressNamesLetIsolatedNodeHandOver(t *testing.T) {
 		c.network.Heal()
 		require.NoError(t, leaver.Close())
 		require.NotZero(t, maps[1].Len()+maps[2].Len())
+	})
+}
+
+// Without reconnecting, as under Serf, the peers of an isolated node soon stop listing it. The node
+// still hands its data over to those that it has recently declared dead.
+func TestAddressNamesLetForgottenNodeHandOver(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		pool := newAddressPool(c, hostPortName, maps.add, func(cfg *memberlist.Config) { cfg.ReconnectInterval = 0 })
+		leaver := pool.startAt(1, nil, func(cfg *memberlist.Config) { cfg.GossipToTheDeadTime = 5 * time.Minute })
+		peer := pool.startAt(2, leaver)
+		pool.startAt(3, leaver)
+		time.Sleep(20 * time.Second)
+		c.network.Partition([]string{"127.0.0.1:1"})
+		time.Sleep(90 * time.Second)
+		pool.startAt(4, peer) // a member that the leaver has never known
+		require.Equal(t, 1, leaver.NumMembers())
+		require.Nil(t, statusOf(peer, "127.0.0.1:1"))
+		require.NoError(t, maps[0].Set("key", "value"))
+		c.network.Heal()
+		require.NoError(t, leaver.Close())
+		require.NotZero(t, maps[1].Len()+maps[2].Len())
+	})
+}
+
+// The seed and another node crash, and restart just after they have been declared dead. The seed has
+// no peer to join, and the other node joins only the seed.
+func TestAddressNamesLetRestartedSeedAndJoinerReturn(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		pool := newAddressPool(c, hostPortName)
+		nodes := pool.startCluster(1, 2, 3, 4)
+		require.NoError(t, nodes[0].Shutdown())
+		require.NoError(t, nodes[1].Shutdown())
+		waitUntil(t, time.Minute, "both nodes are dead", func() bool {
+			return nodes[2].NumMembers() == 2 && nodes[3].NumMembers() == 2
+		})
+		time.Sleep(3 * time.Second)
+		seed := pool.startAt(1, nil)
+		pool.startAt(2, seed)
+		waitUntil(t, time.Minute, "the seed is back", func() bool { return seed.NumMembers() == 4 })
 	})
 }
 
