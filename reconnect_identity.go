@@ -38,9 +38,10 @@ func (rc *reconnector) inSameCluster(now instant, n *Node, states []pushNodeStat
 // mayHandOverTo reports whether a leaving node may send its data to the former member n, whose remote
 // state is states.
 //
-// A handover does not merge clusters, and gossip goes to a recently dead node without any check. For
-// such a node, a tombstone for any other node in states is therefore proof enough. The peers of an
-// isolated node may have no better proof, because without reconnecting they soon stop listing it.
+// A handover does not merge clusters, and hashicorp/memberlist gossips to a recently dead node without
+// any check. For such a node, a tombstone for any other node in states is therefore proof enough. The
+// peers of an isolated node may have no better proof, because without reconnecting they soon stop
+// listing it.
 func (rc *reconnector) mayHandOverTo(now instant, n *Node, states []pushNodeState) bool {
 	hasTombstone := func(s pushNodeState) bool { return !s.Name.equals(n.Name) && rc.tombstoneFor(&s) != nil }
 	if rc.tombstones.get(borrow(n.Name)).isRecentlyDead() && slices.ContainsFunc(states, hasTombstone) {
