@@ -178,7 +178,7 @@ type handover struct {
 	state      []byte         // the result of LocalState
 	unacked    handoverData   // the broadcasts that were taken, and that no member has acked
 
-	canceledRepeats []finisher // see finishCanceledRepeats
+	hasCanceledRepeats bool // see finishCanceledRepeats
 
 	declined map[Address]bool // the members that have declined in any round
 	absent   map[Address]bool // the nodes that were last found to have exited, or to be still gone
@@ -241,7 +241,9 @@ func (h *handover) runInTurn(ctx context.Context) error {
 		s.lastResult = nil
 		s.unackedSince = h.timeline.startedAt
 	}
+	s.outbound.repeats.isPaused.Store(true)
 	err := h.deliverAll(ctx)
+	s.outbound.repeats.isPaused.Store(false)
 	s.lastResult = err
 	s.hasSucceeded.Store(err == nil)
 	s.outbound.held.release(h.unacked.msgs, h.unacked.numCopies, err == errNoRecipient)
