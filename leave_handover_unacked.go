@@ -1,10 +1,11 @@
 package memberlist
 
 // This file gossips held broadcasts: user broadcasts that Leave has taken from the Delegate, but
-// that no member has acked. They cannot be put back into the application's queue.
+// that no member has acked. They cannot be put back into the application's queue. The same applies to
+// the rare result of finishEndedRepeats.
 //
 // A message that the Delegate returns later may replace a held broadcast, and must not arrive
-// first. Gossip therefore calls GetBroadcasts again only when the held broadcasts have been sent.
+// first. Gossip therefore sends further broadcasts only when the held broadcasts have been sent.
 
 import (
 	"slices"
