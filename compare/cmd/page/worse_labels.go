@@ -7,8 +7,7 @@ package main
 // must stand alone, because the neighboring rows change with every recording.
 var worseLabels = map[string]string{
 	// kernel.txt
-	"All nodes restarted, 1 s: time to converge": "All 24 processes restart: time to converge",
-	"1 node isolated, 20 s: time to converge":    "1 node is isolated for 20 s: time to converge",
+	"1 node stalled, 40 s: time to converge": "1 of 24 processes stalls for 40 s: time to converge",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: UDP traffic per node, bytes/s",
@@ -21,11 +20,6 @@ var worseLabels = map[string]string{
 	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
 
 	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
-
-	// search.txt
-	"2 Incarnations: violations": "After a stall, a Serf node adds a running member again at the same incarnation, because its tombstone has just expired: failed checks of [guarantee 2](guarantees.md#incarnations)",
-
-	"seed 1798703533, compared with v0.7.0: time from the last write to equal replicas, s": "2 of 6 ckit nodes crash and restart, and a partition of 57 s follows: time from the last write to equal replicas, s",
 
 	// profiles.txt
 	"ckit/aged/busy: detection, s":         "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
@@ -52,21 +46,22 @@ var worseLabels = map[string]string{
 	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "`SendReliable` of 1 MiB without compression, on a transport that discards it: allocations",
 
 	// hostile.txt
-	"Idle connections: CPU time": "4,000 idle connections: CPU time",
-	"Forged log lines: CPU time": "A ping to a name with line breaks: CPU time",
 	"Accusations against nodes with long names: heap retained 1 min later":                                      "Accusations with names of up to 16 MiB: heap retained 1 min later",
 	"Members at the address of a third party: packets sent to that address in 3 hours":                          "20 forged members at a third party's address: packets to it in 3 hours",
 	"Repeated suspicions: CPU time":                                                                             "100,000 forged suspicions and refutations: CPU time",
 	"Forged moves of members to the address of a third party: packets and connections to that address in 1 min": "500 forged members move to a third party's address: packets and connections to it in 1 min",
 	"Suspects at the address of a third party: packets and connections to that address in 1 min":                "500 forged suspects at a third party's address: packets and connections to it in 1 min",
-	"Push/pull with 20,000 members that have left: CPU time in 1 min, relative to 2,500 members":                "Push/pulls in which 20,000 forged members join and leave: CPU time, relative to 2,500 members",
 	"Push/pull with 20,000 suspects: CPU time in 1 min, relative to 2,500 members":                              "Push/pull with 20,000 forged suspects: CPU time, relative to 2,500 suspects",
 	"Push/pull with 20,000 suspects: CPU time":                                                                  "Push/pull with 20,000 forged suspects: CPU time",
+	"Push/pull that moves 20,000 members: CPU time in 1 min, relative to 2,500 members":                         "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time, relative to 2,500 members",
+	"Push/pull that moves 20,000 members: CPU time":                                                             "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time",
+	"Updates of 20,000 members for a slow `Changes` loop: CPU time for the updates, relative to 2,500 members":  "Updates of 20,000 forged members for a slow `Changes` loop, which v0.7.0 does not have: CPU time, relative to 2,500 members",
+	"Packets of an unknown type: CPU time":                                                                      "Packets of an unknown type: CPU time",
+	"Packets with a downgraded encryption version: CPU time":                                                    "Packets with a downgraded encryption version: CPU time",
 	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
 	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
 	"Membership events for a slow application: CPU time":                                                        "200,000 forged updates while `NotifyUpdate` blocks: CPU time",
 	"One large push/pull: heap retained 1 min later":                                                            "Push/pull with 15 MiB of user state: heap retained 1 min later",
-	"One large push/pull: CPU time":                                                                             "Push/pull with 15 MiB of user state: CPU time",
 	"Forged digests: state exchanges that the node starts":                                                      "Acks with forged digests: state exchanges that the node starts in 10 min",
 	"Delta syncs with many bucket digests: bytes sent in response":                                              "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: bytes sent in response",
 	"Delta syncs with many bucket digests: CPU time":                                                            "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: CPU time",
