@@ -1,0 +1,151 @@
+package memberlist
+
+// This file tests how a node has its Delegate's queues finish the repeats that have ended.
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// selectiveDelegates returns Delegates that do not pass every call on to the queue.
+func selectiveDelegates(q *TransmitLimitedQueue) map[string]Delegate {
+	var lastCallAt time.Time
+	return map[string]Delegate{
+		"reserves space": &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			const reserved = 100
+			if limit <= reserved {
+				return nil
+			}
+			return q.GetBroadcasts(overhead, limit-reserved)
+		}},
+		"limits its calls": &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			if time.Since(lastCallAt) < 100*time.Millisecond {
+				return nil
+			}
+			lastCallAt = time.Now()
+			return q.GetBroadcasts(overhead, limit)
+		}},
+	}
+}
+
+func TestRepeatsAreFinishedThroughSelectiveDelegate(t *testing.T) {
+	scenarios := map[string]func(*repeatCluster){
+		"the last peer leaves": func(c *repeatCluster) {
+			c.sendBacklog()
+			require.NoError(c.t, c.nodes[1].Close())
+			time.Sleep(maxRepeatAge + 5*time.Second)
+		},
+		"the queue is never idle": func(c *repeatCluster) {
+			c.queueBacklog(10 * backlogLen)
+			for range 3 * maxRepeatAge / (250 * time.Millisecond) {
+				c.queue.QueueBroadcast(&uniqueBroadcast{*newPlain("trickle")})
+				time.Sleep(250 * time.Millisecond)
+			}
+		},
+	}
+	for kind := range selectiveDelegates(nil) {
+		for name, run := range scenarios {
+			t.Run(kind+"/"+name, func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					c := newRepeatCluster(t)
+					c.startPairWith(selectiveDelegates(c.queue)[kind])
+					run(c)
+					require.Zero(t, c.numUnfinished.Load())
+				})
+			})
+		}
+	}
+}
+
+// A Delegate may size a buffer by the space, or drop a message that does not fit into it.
+func TestRepeatsAreFinishedByCallsOfOrdinarySize(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			assert.Greater(t, limit, 1000)
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})
+		c.sendBacklog()
+		require.NoError(t, c.sender.Leave(5*time.Second))
+		require.Zero(t, c.numUnfinished.Load())
+	})
+}
+
+// A broadcast that has left its queue in a call without a target is sent to the next peer.
+func TestRepeatsAreFinishedWithoutLosingOtherBroadcast(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		sendsOnce := newTestQueue(2, 1)
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			if msgs := sendsOnce.GetBroadcasts(overhead, limit); len(msgs) > 0 {
+				return msgs
+			}
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})
+		c.sendBacklog()
+		require.NoError(t, c.nodes[1].Close())
+		time.Sleep(time.Second)
+		sendsOnce.QueueBroadcast(newPlain("once"))
+		time.Sleep(maxRepeatAge + 5*time.Second)
+		require.Zero(t, c.numUnfinished.Load())
+
+		late := c.addReceiver("late")
+		time.Sleep(5 * time.Second)
+		require.Equal(t, map[string]int{"once": 1}, late.take())
+	})
+}
+
+// The calls that finish expired repeats reach a queue that the Delegate asks only every other time,
+// and do not take a value from its other queue, where it could no longer be replaced.
+func TestRepeatsAreFinishedWithoutTouchingOtherQueue(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		queues := []*TransmitLimitedQueue{c.queue, newTestQueue(2, 4)}
+		numCalls := 0
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			numCalls++
+			return queues[numCalls%2].GetBroadcasts(overhead, limit)
+		}})
+		c.queueBacklog(backlogLen)
+		waitUntil(t, repeatsTimeout, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+		require.NoError(t, c.nodes[1].Close())
+		queues[1].QueueBroadcast(&namedBroadcast{*newPlain("old"), "key"})
+		time.Sleep(maxRepeatAge + 5*time.Second)
+		require.Zero(t, c.numUnfinished.Load())
+
+		queues[1].QueueBroadcast(&namedBroadcast{*newPlain("new"), "key"})
+		late := c.addReceiver("late")
+		time.Sleep(5 * time.Second)
+		require.Equal(t, map[string]int{"new": 4}, late.take())
+	})
+}
+
+// A Delegate may discard a queue that still has repeats. The node then stops calling it for them.
+func TestRepeatsOfDiscardedQueueAreForgotten(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		var isDiscarded atomic.Bool
+		var numCalls atomic.Int32
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			numCalls.Add(1)
+			if isDiscarded.Load() {
+				return nil
+			}
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})
+		countCalls := func() int32 {
+			numCalls.Store(0)
+			time.Sleep(10 * time.Second)
+			return numCalls.Load()
+		}
+		numIdleCalls := countCalls()
+		c.sendBacklog()
+		isDiscarded.Store(true)
+		time.Sleep(maxRepeatAge + 10*time.Second)
+		require.InDelta(t, numIdleCalls, countCalls(), 4)
+	})
+}
