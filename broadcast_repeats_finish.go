@@ -19,7 +19,9 @@ const (
 // whenever they are asked.
 //
 // Each call offers a packet, like an ordinary call, because a Delegate may not get as far as its queue
-// with less. A result may be held for gossip, so a round must not fetch anything after this call.
+// with less. A result may be held for gossip, so a round must not fetch anything after this call. The
+// calls pause until that result has been sent, because further results could have more copies of the
+// same messages, which would all go to one member.
 func (o *outbound) finishEndedRepeats(timeout time.Duration) {
 	r := &o.repeats
 	numEnded := r.numEnded()
@@ -29,6 +31,9 @@ func (o *outbound) finishEndedRepeats(timeout time.Duration) {
 	}
 	deadline := time.Now().Add(timeout)
 	for numFutile := 0; numEnded > 0 && numFutile < maxFutileCalls && time.Now().Before(deadline); {
+		if o.held.hasPostponed() {
+			break
+		}
 		r.setDrawMode(drawNothing)
 		if msgs := o.users.fetch(o.framer.gossipSpace()); len(msgs) > 0 {
 			r.watch(o.users.queues, drawNothing)

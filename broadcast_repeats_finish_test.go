@@ -37,7 +37,7 @@ func TestRepeatsAreFinishedThroughSelectiveDelegate(t *testing.T) {
 		"the last peer leaves": func(c *repeatCluster) {
 			c.sendBacklog()
 			require.NoError(c.t, c.nodes[1].Close())
-			time.Sleep(maxRepeatAge + 5*time.Second)
+			time.Sleep(maxRepeatAge + 15*time.Second)
 		},
 		"the queue is never idle": func(c *repeatCluster) {
 			c.queueBacklog(10 * backlogLen)
@@ -75,27 +75,54 @@ func TestRepeatsAreFinishedByCallsOfOrdinarySize(t *testing.T) {
 	})
 }
 
-// A broadcast that has left its queue in a call without a target is sent to the next peer.
+// A call without a target may get a message that is not in any queue. The node takes only one of its
+// copies, and sends that to the next peer.
 func TestRepeatsAreFinishedWithoutLosingOtherBroadcast(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newRepeatCluster(t)
-		sendsOnce := newTestQueue(2, 1)
+		copies := make(chan []byte, 4)
 		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
-			if msgs := sendsOnce.GetBroadcasts(overhead, limit); len(msgs) > 0 {
-				return msgs
+			select {
+			case msg := <-copies:
+				return [][]byte{msg}
+			default:
+				return c.queue.GetBroadcasts(overhead, limit)
 			}
-			return c.queue.GetBroadcasts(overhead, limit)
 		}})
 		c.sendBacklog()
 		require.NoError(t, c.nodes[1].Close())
 		time.Sleep(time.Second)
-		sendsOnce.QueueBroadcast(newPlain("once"))
-		time.Sleep(maxRepeatAge + 5*time.Second)
-		require.Zero(t, c.numUnfinished.Load())
+		for range cap(copies) {
+			copies <- []byte("own")
+		}
+		time.Sleep(maxRepeatAge + 15*time.Second)
+		require.Len(t, copies, cap(copies)-1)
 
 		late := c.addReceiver("late")
 		time.Sleep(5 * time.Second)
-		require.Equal(t, map[string]int{"once": 1}, late.take())
+		require.Equal(t, map[string]int{"own": cap(copies)}, late.take())
+		require.Zero(t, c.numUnfinished.Load())
+	})
+}
+
+// Gossip rounds continue while the node finishes many repeats whose Finished is slow.
+func TestRepeatsAreFinishedBetweenGossipRounds(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const numRepeats, finishTime = 10 * backlogLen, 100 * time.Millisecond
+		c := newRepeatCluster(t)
+		receiver := c.startPair()
+		for i := range numRepeats {
+			c.queue.QueueBroadcast(&plainBroadcast{msg: backlogText(i), finished: func() { time.Sleep(finishTime) }})
+		}
+		waitUntil(t, 2*maxRepeatAge, "most repeats have expired", func() bool { return c.queue.numEnded() > numRepeats/2 })
+		for range 5 {
+			c.queue.QueueBroadcast(newPlain("new"))
+			time.Sleep(10 * time.Second)
+			assert.Positive(t, receiver.take()["new"])
+		}
+		assert.Positive(t, c.queue.numEnded(), "the node must still be finishing repeats")
+		time.Sleep(numRepeats * finishTime)
+		require.Zero(t, c.queue.NumQueued())
 	})
 }
 

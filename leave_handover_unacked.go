@@ -22,7 +22,8 @@ type heldBroadcasts struct {
 	burstLen  int      // the number of messages in that burst, if numSent is positive
 	isWaived  bool     // Leave has succeeded without an ack for msgs, because no member could take them
 
-	isReserved bool // Leave is sending older messages, so gossip must wait
+	isReserved  bool // Leave is sending older messages, so gossip must wait
+	isPostponed bool // msgs includes the messages of a call to add
 }
 
 // take empties the queue and returns its messages, unless they are waived and includeWaived is
@@ -37,6 +38,7 @@ func (hb *heldBroadcasts) take(includeWaived bool) (msgs []string, numCopies int
 	hb.msgs = nil
 	hb.numSent = 0
 	hb.isWaived = false
+	hb.isPostponed = false
 	hb.isReserved = true
 	return msgs, hb.numCopies
 }
@@ -69,6 +71,14 @@ func (hb *heldBroadcasts) add(msgs [][]byte) {
 	for _, msg := range slices.Backward(msgs) { // a queue returns the newest message first
 		hb.msgs = append(hb.msgs, string(msg))
 	}
+	hb.isPostponed = true
+}
+
+// hasPostponed reports whether the messages of a call to add may still be in the queue.
+func (hb *heldBroadcasts) hasPostponed() bool {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	return hb.isPostponed
 }
 
 // isEmpty reports whether there are no held broadcasts, neither in the queue nor in a handover.
@@ -98,6 +108,7 @@ func (hb *heldBroadcasts) nextBurst(space int) []string {
 	if len(hb.msgs) == 0 {
 		hb.msgs = nil
 		hb.isWaived = false
+		hb.isPostponed = false
 	}
 	return burst
 }
