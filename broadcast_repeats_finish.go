@@ -32,7 +32,7 @@ func (o *outbound) finishEndedRepeats(timeout time.Duration) {
 	deadline := time.Now().Add(timeout)
 	for numFutile := 0; numEnded > 0 && numFutile < maxFutileCalls && time.Now().Before(deadline); {
 		if o.held.hasPostponed() {
-			break
+			return
 		}
 		r.setDrawMode(drawNothing)
 		if msgs := o.users.fetch(o.framer.gossipSpace()); len(msgs) > 0 {

@@ -105,6 +105,35 @@ func TestRepeatsAreFinishedWithoutLosingOtherBroadcast(t *testing.T) {
 	})
 }
 
+// The node does not give up on a queue while it holds a result, so the ended repeats are not finished
+// all at once when a peer joins.
+func TestRepeatsAreFinishedGraduallyAfterHeldResult(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const finishTime = 100 * time.Millisecond
+		c := newRepeatCluster(t)
+		sendsOnce := newTestQueue(2, 1)
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			return append(sendsOnce.GetBroadcasts(overhead, limit), c.queue.GetBroadcasts(overhead, limit)...)
+		}})
+		for i := range backlogLen {
+			c.queue.QueueBroadcast(&plainBroadcast{msg: backlogText(i), finished: func() { time.Sleep(finishTime) }})
+		}
+		waitUntil(t, repeatsTimeout, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+		require.NoError(t, c.nodes[1].Close())
+		time.Sleep(time.Second)
+		sendsOnce.QueueBroadcast(newPlain("held"))
+		time.Sleep(2 * maxRepeatAge)
+
+		late := c.addReceiver("late")
+		time.Sleep(time.Second)
+		c.queue.QueueBroadcast(newPlain("new"))
+		time.Sleep(backlogLen * finishTime / 4)
+		assert.Positive(t, late.take()["new"])
+		time.Sleep(backlogLen * finishTime)
+		require.Zero(t, c.queue.NumQueued())
+	})
+}
+
 // Gossip rounds continue while the node finishes many repeats whose Finished is slow.
 func TestRepeatsAreFinishedBetweenGossipRounds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
