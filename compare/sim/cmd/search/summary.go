@@ -5,6 +5,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/report"
@@ -85,16 +86,20 @@ func (su *summary) tables(checks []search.Check) string {
 }
 
 // checkShares returns an error if the plans have lost their aim. Every check should be able to fail
-// in a tenth of the plans. The error needs half of that and enough plans, so that it is not due to
-// chance.
+// in at least minShare of all plans. The rarest checks are only a little above that, so the error needs
+// enough plans and a shortfall of two standard errors, which is unlikely to be due to chance.
 func (su *summary) checkShares(checks []search.Check) error {
 	const (
 		minShare = 0.05
 		minPlans = 200
 	)
+	if su.numPlans < minPlans {
+		return nil
+	}
+	standardError := math.Sqrt(minShare * (1 - minShare) / float64(su.numPlans))
 	var errs []error
 	for _, check := range checks {
-		if su.numPlans >= minPlans && su.share(check) < minShare {
+		if su.share(check) < minShare-2*standardError {
 			errs = append(errs, fmt.Errorf("the check %q could fail in only %s of the plans", check, percent(su.share(check))))
 		}
 	}
