@@ -7,33 +7,34 @@ package main
 // must stand alone, because the neighboring rows change with every recording.
 var worseLabels = map[string]string{
 	// kernel.txt
-	"1 node stalled, 40 s: time to converge": "1 of 24 processes stalls for 40 s: time to converge",
+	"1 node isolated, 20 s: time to converge":    "1 of 24 nodes is isolated for 20 s: time to converge",
+	"All nodes restarted, 1 s: time to converge": "All 24 processes restart: time to converge",
+	"1 node stalled, 40 s: time to converge":     "1 of 24 processes stalls for 40 s: time to converge",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: UDP traffic per node, bytes/s",
 
-	"A random node is isolated for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A random one of 3 nodes is isolated for 5 to 60 s, 20 times: false positives at that node once it is back",
-
-	"A firewall that refuses connections isolates a random node for 5 to 60 s, 20 times, N=5: false positives at the isolated node after it reconnects": "A firewall that refuses connections isolates a random one of 5 nodes for 5 to 60 s, 20 times: false positives at that node once it is back",
-
+	"All machines but one fail, N=3: time to first detection":                                          "2 of 3 machines fail: time until the survivor has detected the first",
+	"All machines but one fail, N=5: time until the survivor has detected all failures":                "4 of 5 machines fail: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
+
+	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "20 of 40 hosts vanish while the traffic of the others is held for up to 1.2 s at a time: time until all are removed",
 
 	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
 
 	// profiles.txt
-	"ckit/aged/busy: detection, s":         "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
-	"dskit/fresh/no-streams: detection, s": "1 of 6 dskit hosts vanishes while another cannot open connections: detection time, s",
-	"ckit/fresh/crash: unsent packets":     "1 of 6 ckit processes crashes: unsent packets",
-	"ckit/fresh/busy: unsent packets":      "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
-	"ckit/aged/crash: unsent packets":      "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
-	"ckit/aged/busy: unsent packets":       "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
+	"udp/aged/busy: detection, s":      "1 of 5 processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
+	"serf/fresh/busy: detection, s":    "1 of 5 Serf processes crashes while all traffic is held for half of each second: detection time, s",
+	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: unsent packets",
+	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
+	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
+	"ckit/aged/busy: unsent packets":   "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
 
 	// hosts.txt
 	"dskit, 4 of 12 hosts lost: dials per node per second in the last minute":  "4 of 12 dskit hosts vanish: connection attempts per node per second in the run's last minute",
 	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
 	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
-	"dskit, rolling restart of 36 nodes: time to converge, s":                  "Rolling restart of 36 dskit nodes: time to converge, s",
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
@@ -42,7 +43,6 @@ var worseLabels = map[string]string{
 	"A node queues 200 broadcasts of 100 bytes without a fault, N=5: packets that the backlog adds": "1 of 5 nodes queues 200 broadcasts: packets",
 
 	// performance.txt
-	"`SendReliable` of 1 MiB: plain, custom transport":              "`SendReliable` of 1 MiB without compression, on a transport that discards it: CPU time",
 	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "`SendReliable` of 1 MiB without compression, on a transport that discards it: allocations",
 
 	// hostile.txt
@@ -55,9 +55,6 @@ var worseLabels = map[string]string{
 	"Push/pull with 20,000 suspects: CPU time":                                                                  "Push/pull with 20,000 forged suspects: CPU time",
 	"Push/pull that moves 20,000 members: CPU time in 1 min, relative to 2,500 members":                         "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time, relative to 2,500 members",
 	"Push/pull that moves 20,000 members: CPU time":                                                             "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time",
-	"Updates of 20,000 members for a slow `Changes` loop: CPU time for the updates, relative to 2,500 members":  "Updates of 20,000 forged members for a slow `Changes` loop, which v0.7.0 does not have: CPU time, relative to 2,500 members",
-	"Packets of an unknown type: CPU time":                                                                      "Packets of an unknown type: CPU time",
-	"Packets with a downgraded encryption version: CPU time":                                                    "Packets with a downgraded encryption version: CPU time",
 	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
 	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
 	"Membership events for a slow application: CPU time":                                                        "200,000 forged updates while `NotifyUpdate` blocks: CPU time",
