@@ -1,8 +1,9 @@
 package memberlist
 
 // This file has the Delegate's queues finish the repeats that have expired or been canceled. Only a
-// queue's own methods call Finished; see queue_repeats.go. Every call to the Delegate that reaches a
-// queue finishes some, but there may be thousands, or no gossip rounds, so the node adds calls.
+// queue's own methods call Finished; see queue_repeats.go. Outside a handover, every call to the
+// Delegate that reaches a queue finishes some. There may be thousands, or no gossip rounds, so the
+// node adds calls.
 
 import "time"
 
