@@ -39,6 +39,7 @@ import (
 // options are the values of the flags.
 type options struct {
 	first, numPlans uint64
+	isFixedSeries   bool
 	duration        time.Duration
 	corpus          string
 	only            []string
@@ -77,6 +78,8 @@ func parseFlags() *options {
 	o := &options{subject: search.Current, baselines: []search.Version{search.Reference, search.Released}}
 	flag.Uint64Var(&o.first, "first", 1, "the first `seed`")
 	flag.Uint64Var(&o.numPlans, "n", 200, "`number` of seeds")
+	flag.BoolVar(&o.isFixedSeries, "fixed", false, "the seeds are the same in every search, so do not allow for chance\n"+
+		"if a check could fail in too few plans")
 	flag.DurationVar(&o.duration, "for", 0, "do not start a plan after this `time`")
 	flag.StringVar(&o.corpus, "corpus", "", "first examine the plans in this `file`, one per line")
 	flag.Func("only", "examine only the plans whose text contains all of these `words`", func(text string) error {

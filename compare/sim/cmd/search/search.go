@@ -245,7 +245,7 @@ func (s *searcher) writeSummary() error {
 	}
 	err := report.Write(s.out, "search.txt", text)
 	if len(s.only) == 0 {
-		err = errors.Join(err, s.summary.checkShares(checks))
+		err = errors.Join(err, s.summary.checkShares(checks, s.isFixedSeries))
 	}
 	return err
 }

@@ -86,9 +86,10 @@ func (su *summary) tables(checks []search.Check) string {
 }
 
 // checkShares returns an error if the plans have lost their aim. Every check should be able to fail
-// in at least minShare of all plans. The rarest checks are only a little above that, so the error needs
-// enough plans and a shortfall of two standard errors, which is unlikely to be due to chance.
-func (su *summary) checkShares(checks []search.Check) error {
+// in at least minShare of all plans. The rarest checks are only a little above that, so the error
+// needs enough plans. With new seeds, it also needs a shortfall of two standard errors, which is
+// unlikely to be due to chance.
+func (su *summary) checkShares(checks []search.Check, isFixedSeries bool) error {
 	const (
 		minShare = 0.05
 		minPlans = 200
@@ -96,10 +97,13 @@ func (su *summary) checkShares(checks []search.Check) error {
 	if su.numPlans < minPlans {
 		return nil
 	}
-	standardError := math.Sqrt(minShare * (1 - minShare) / float64(su.numPlans))
+	limit := minShare
+	if !isFixedSeries {
+		limit -= 2 * math.Sqrt(minShare*(1-minShare)/float64(su.numPlans))
+	}
 	var errs []error
 	for _, check := range checks {
-		if su.share(check) < minShare-2*standardError {
+		if su.share(check) < limit {
 			errs = append(errs, fmt.Errorf("the check %q could fail in only %s of the plans", check, percent(su.share(check))))
 		}
 	}

@@ -23,7 +23,7 @@ func TestSummaryTellsLostAimFromChance(t *testing.T) {
 				}
 			}
 			su := summary{tallies: map[search.Check]tally{check: drawn}, numPlans: numPlans}
-			if su.checkShares([]search.Check{check}) != nil {
+			if su.checkShares([]search.Check{check}, false) != nil {
 				n++
 			}
 		}
@@ -31,4 +31,14 @@ func TestSummaryTellsLostAimFromChance(t *testing.T) {
 	}
 	require.LessOrEqual(t, countErrors(0.07), 1, "the share of the rarest checks")
 	require.Greater(t, countErrors(0.02), numSearches*9/10)
+}
+
+func TestSummaryRequiresFullShareOfFixedSeries(t *testing.T) {
+	const numPlans, check = 400, search.Check("a check")
+	checkShare := func(numCouldFail int) error {
+		su := summary{tallies: map[search.Check]tally{check: {numCouldFail: numCouldFail}}, numPlans: numPlans}
+		return su.checkShares([]search.Check{check}, true)
+	}
+	require.NoError(t, checkShare(20))
+	require.ErrorContains(t, checkShare(19), string(check))
 }
