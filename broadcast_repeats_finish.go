@@ -30,10 +30,13 @@ func (o *outbound) finishEndedRepeats(timeout time.Duration) {
 		r.numFutileAttempts = 0
 		return
 	}
+	if o.held.hasPostponed() {
+		return // a pause does not count as an attempt
+	}
 	deadline := time.Now().Add(timeout)
 	for numFutile := 0; numEnded > 0 && numFutile < maxFutileCalls && time.Now().Before(deadline); {
 		if o.held.hasPostponed() {
-			return
+			break
 		}
 		r.setDrawMode(drawNothing)
 		if msgs := o.users.fetch(o.framer.gossipSpace()); len(msgs) > 0 {

@@ -3,6 +3,7 @@ package memberlist
 // This file tests how a node has its Delegate's queues finish the repeats that have ended.
 
 import (
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -203,5 +204,83 @@ func TestRepeatsOfDiscardedQueueAreForgotten(t *testing.T) {
 		isDiscarded.Store(true)
 		time.Sleep(maxRepeatAge + 10*time.Second)
 		require.InDelta(t, numIdleCalls, countCalls(), 4)
+	})
+}
+
+// withHeartbeat returns the messages of q, and a heartbeat that is not from any queue.
+func withHeartbeat(q *TransmitLimitedQueue, overhead, limit int) [][]byte {
+	const heartbeat = "heartbeat"
+	return append(q.GetBroadcasts(overhead, limit-overhead-len(heartbeat)), []byte(heartbeat))
+}
+
+// The node also gives up on a discarded queue if it has to hold the result of each call. Otherwise the
+// held results would replace every other round forever, although each is only one packet.
+func TestRepeatsOfDiscardedQueueAreForgottenDespiteHeldResults(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const numRounds = 50
+		c := newRepeatCluster(t)
+		replacement := newTestQueue(2, 4)
+		var isReplaced atomic.Bool
+		receivers := []*copyCounter{c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			if isReplaced.Load() {
+				return withHeartbeat(replacement, overhead, limit)
+			}
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})}
+		receivers = append(receivers, c.addReceiver("second"), c.addReceiver("third"))
+		c.sendBacklog()
+		isReplaced.Store(true)
+		time.Sleep(maxRepeatAge + 30*time.Second)
+
+		for _, receiver := range receivers {
+			receiver.take()
+			time.Sleep(numRounds * c.sender.config.GossipInterval)
+			require.GreaterOrEqual(t, receiver.take()["heartbeat"], numRounds-1)
+		}
+	})
+}
+
+// A round that sends a held result is followed by an ordinary round, not by another held result.
+func TestRepeatsAreFinishedWithoutStarvingNewBroadcasts(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		var hasHeartbeat atomic.Bool
+		receiver := c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			if hasHeartbeat.Load() {
+				return withHeartbeat(c.queue, overhead, limit)
+			}
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})
+		c.queueBacklog(20 * backlogLen)
+		waitUntil(t, maxRepeatAge, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+		hasHeartbeat.Store(true)
+		waitUntil(t, 2*maxRepeatAge, "repeats have expired", func() bool { return c.queue.numEnded() > 0 })
+
+		for i := range 60 {
+			text := fmt.Sprint("new ", i)
+			c.queue.QueueBroadcast(newPlain(text))
+			time.Sleep(time.Second)
+			require.Positive(t, receiver.take()[text], text)
+		}
+	})
+}
+
+// An empty result that comes too late for the handover does not pause the calls that finish repeats.
+func TestRepeatsAreFinishedAfterLateEmptyResult(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		var stallsUntil atomic.Int64
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			time.Sleep(time.Until(time.Unix(0, stallsUntil.Load())))
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})
+		c.queueBacklog(10 * backlogLen)
+		waitUntil(t, maxRepeatAge, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+		time.Sleep(time.Second + 7*time.Millisecond) // between two rounds
+		stallsUntil.Store(time.Now().Add(3 * time.Second).UnixNano())
+		require.NoError(t, c.sender.Leave(5*time.Second))
+		require.NoError(t, c.nodes[1].Shutdown())
+		time.Sleep(maxRepeatAge)
+		require.Zero(t, c.numUnfinished.Load())
 	})
 }

@@ -66,6 +66,9 @@ func (hb *heldBroadcasts) release(msgs []string, numCopies int, isWaived bool) {
 
 // add puts msgs, which are a result of GetBroadcasts, at the end of the queue.
 func (hb *heldBroadcasts) add(msgs [][]byte) {
+	if len(msgs) == 0 {
+		return
+	}
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
 	for _, msg := range slices.Backward(msgs) { // a queue returns the newest message first
