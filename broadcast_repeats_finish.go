@@ -22,7 +22,8 @@ const (
 // Each call offers a packet, like an ordinary call, because a Delegate may not get as far as its queue
 // with less. A result may be held for gossip, so a round must not fetch anything after this call. The
 // calls pause until that result has been sent, because further results could have more copies of the
-// same messages, which would all go to one member.
+// same messages, which would all go to one member. They resume in the next ordinary round, so that
+// held results cannot take all rounds from new broadcasts.
 func (o *outbound) finishEndedRepeats(timeout time.Duration) {
 	r := &o.repeats
 	numEnded := r.numEnded()

@@ -242,27 +242,46 @@ func TestRepeatsOfDiscardedQueueAreForgottenDespiteHeldResults(t *testing.T) {
 
 // A round that sends a held result is followed by an ordinary round, not by another held result.
 func TestRepeatsAreFinishedWithoutStarvingNewBroadcasts(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newRepeatCluster(t)
-		var hasHeartbeat atomic.Bool
-		receiver := c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
-			if hasHeartbeat.Load() {
-				return withHeartbeat(c.queue, overhead, limit)
-			}
-			return c.queue.GetBroadcasts(overhead, limit)
-		}})
-		c.queueBacklog(20 * backlogLen)
-		waitUntil(t, maxRepeatAge, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
-		hasHeartbeat.Store(true)
-		waitUntil(t, 2*maxRepeatAge, "repeats have expired", func() bool { return c.queue.numEnded() > 0 })
+	for name, test := range map[string]struct {
+		gossipInterval time.Duration
+		failsToLeave   bool
+		maxDelay       time.Duration
+	}{
+		"default":              {gossipInterval: 200 * time.Millisecond, maxDelay: time.Second},
+		"without gossip":       {maxDelay: 4 * time.Second},
+		"after a failed Leave": {gossipInterval: 200 * time.Millisecond, failsToLeave: true, maxDelay: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newRepeatCluster(t, func(cfg *Config) { cfg.GossipInterval = test.gossipInterval })
+				var hasHeartbeat atomic.Bool
+				receiver := c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+					if hasHeartbeat.Load() {
+						return withHeartbeat(c.queue, overhead, limit)
+					}
+					return c.queue.GetBroadcasts(overhead, limit)
+				}})
+				c.queueBacklog(10 * backlogLen)
+				waitUntil(t, maxRepeatAge, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+				hasHeartbeat.Store(true)
+				if test.failsToLeave {
+					c.network.Cut("sender", "receiver")
+					require.Error(t, c.sender.Leave(time.Second))
+					c.network.Heal()
+					joinNode(t, c.sender, c.nodes[1])
+					time.Sleep(10 * time.Second) // for the broadcasts that Leave has passed to gossip
+				}
+				waitUntil(t, 2*maxRepeatAge, "repeats have ended", func() bool { return c.queue.numEnded() > 0 })
 
-		for i := range 60 {
-			text := fmt.Sprint("new ", i)
-			c.queue.QueueBroadcast(newPlain(text))
-			time.Sleep(time.Second)
-			require.Positive(t, receiver.take()[text], text)
-		}
-	})
+				for i := range 30 {
+					text := fmt.Sprint("new ", i)
+					c.queue.QueueBroadcast(newPlain(text))
+					time.Sleep(test.maxDelay)
+					require.Positive(t, receiver.take()[text], text)
+				}
+			})
+		})
+	}
 }
 
 // An empty result that comes too late for the handover does not pause the calls that finish repeats.

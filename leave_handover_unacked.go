@@ -23,7 +23,7 @@ type heldBroadcasts struct {
 	isWaived  bool     // Leave has succeeded without an ack for msgs, because no member could take them
 
 	isReserved  bool // Leave is sending older messages, so gossip must wait
-	isPostponed bool // msgs includes the messages of a call to add
+	isPostponed bool // see hasPostponed
 }
 
 // take empties the queue and returns its messages, unless they are waived and includeWaived is
@@ -31,14 +31,17 @@ type heldBroadcasts struct {
 func (hb *heldBroadcasts) take(includeWaived bool) (msgs []string, numCopies int) {
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
-	if len(hb.msgs) == 0 || (hb.isWaived && !includeWaived) {
+	if hb.isWaived && !includeWaived {
+		return nil, 0
+	}
+	hb.isPostponed = false
+	if len(hb.msgs) == 0 {
 		return nil, 0
 	}
 	msgs = hb.msgs
 	hb.msgs = nil
 	hb.numSent = 0
 	hb.isWaived = false
-	hb.isPostponed = false
 	hb.isReserved = true
 	return msgs, hb.numCopies
 }
@@ -71,17 +74,28 @@ func (hb *heldBroadcasts) add(msgs [][]byte) {
 	}
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
+	if len(hb.msgs) == 0 {
+		hb.numCopies = 1 // a result is meant for one member, unlike the messages of an earlier handover
+	}
 	for _, msg := range slices.Backward(msgs) { // a queue returns the newest message first
 		hb.msgs = append(hb.msgs, string(msg))
 	}
 	hb.isPostponed = true
 }
 
-// hasPostponed reports whether the messages of a call to add may still be in the queue.
+// hasPostponed reports whether add has held a result, and neither a gossip round nor a handover has
+// turned to the Delegate since.
 func (hb *heldBroadcasts) hasPostponed() bool {
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
 	return hb.isPostponed
+}
+
+// clearPostponed records that a gossip round has turned to the Delegate.
+func (hb *heldBroadcasts) clearPostponed() {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	hb.isPostponed = false
 }
 
 // isEmpty reports whether there are no held broadcasts, neither in the queue nor in a handover.
@@ -111,7 +125,6 @@ func (hb *heldBroadcasts) nextBurst(space int) []string {
 	if len(hb.msgs) == 0 {
 		hb.msgs = nil
 		hb.isWaived = false
-		hb.isPostponed = false
 	}
 	return burst
 }
