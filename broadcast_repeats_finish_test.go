@@ -303,3 +303,61 @@ func TestRepeatsAreFinishedAfterLateEmptyResult(t *testing.T) {
 		require.Zero(t, c.numUnfinished.Load())
 	})
 }
+
+// While a Delegate returns messages that are not from a queue, its ordinary calls finish the repeats.
+// A held result would use a whole round for one packet.
+func TestRepeatsAreFinishedWithoutReducingCapacity(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const numRounds = 10
+		c := newRepeatCluster(t)
+		var hasHeartbeat atomic.Bool
+		receivers := []*copyCounter{c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			if hasHeartbeat.Load() {
+				return withHeartbeat(c.queue, overhead, limit)
+			}
+			return c.queue.GetBroadcasts(overhead, limit)
+		}})}
+		receivers = append(receivers, c.addReceiver("second"), c.addReceiver("third"))
+		c.queueBacklog(20 * backlogLen)
+		waitUntil(t, maxRepeatAge, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+		hasHeartbeat.Store(true)
+		waitUntil(t, 2*maxRepeatAge, "repeats have expired", func() bool { return c.queue.numEnded() > backlogLen })
+
+		for _, receiver := range receivers {
+			receiver.take()
+			time.Sleep(numRounds * c.sender.config.GossipInterval)
+			require.GreaterOrEqual(t, receiver.take()["heartbeat"], numRounds-1)
+		}
+		waitUntil(t, 2*maxRepeatAge, "the queue is empty", func() bool { return c.queue.NumQueued() == 0 })
+	})
+}
+
+// The last peer may leave between the round that sends a held result and the next ordinary round.
+func TestRepeatsAreFinishedIfLastPeerLeavesAfterHeldResult(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		outbox := make(chan []byte, 1)
+		receiver := c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
+			select {
+			case msg := <-outbox:
+				return [][]byte{msg}
+			default:
+				return c.queue.GetBroadcasts(overhead, limit)
+			}
+		}})
+		var numFinished atomic.Int32
+		for i := range backlogLen {
+			c.queue.QueueBroadcast(&plainBroadcast{msg: backlogText(i), finished: func() {
+				if numFinished.Add(1) == backlogLen/2 {
+					outbox <- []byte("progress")
+				}
+			}})
+		}
+		waitUntil(t, time.Second, "only repeats remain", func() bool { return c.queue.numWithoutRepeats() == 0 })
+		require.NoError(t, c.sender.Leave(time.Second))
+		waitUntil(t, time.Second, "the held result has arrived", func() bool { return receiver.take()["progress"] > 0 })
+		require.NoError(t, c.nodes[1].Close())
+		time.Sleep(maxRepeatAge)
+		require.Zero(t, c.queue.NumQueued())
+	})
+}

@@ -91,7 +91,7 @@ func (hb *heldBroadcasts) hasPostponed() bool {
 	return hb.isPostponed
 }
 
-// clearPostponed records that a gossip round has turned to the Delegate.
+// clearPostponed records that a gossip round has turned to the Delegate, or that none will.
 func (hb *heldBroadcasts) clearPostponed() {
 	hb.mu.Lock()
 	defer hb.mu.Unlock()
