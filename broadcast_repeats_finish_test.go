@@ -361,3 +361,29 @@ func TestRepeatsAreFinishedIfLastPeerLeavesAfterHeldResult(t *testing.T) {
 		require.Zero(t, c.queue.NumQueued())
 	})
 }
+
+// The only ordinary call of a round may never reach the queue, so the extra calls are still needed.
+func TestRepeatsAreFinishedBehindBusyOutbox(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newRepeatCluster(t)
+		outbox := make(chan []byte, 100)
+		c.startPairWith(&hookDelegate{broadcasts: func(overhead, limit int) (msgs [][]byte) {
+			if len(outbox) == 0 {
+				return c.queue.GetBroadcasts(overhead, limit)
+			}
+			for len(outbox) > 0 {
+				msgs = append(msgs, <-outbox)
+			}
+			return msgs
+		}})
+		c.queueBacklog(10 * backlogLen)
+		time.Sleep(maxRepeatAge - 10*time.Second)
+
+		const gap = 23 * time.Millisecond
+		for range maxRepeatAge / gap {
+			outbox <- []byte("own")
+			time.Sleep(gap)
+		}
+		require.Zero(t, c.numUnfinished.Load())
+	})
+}
