@@ -377,9 +377,10 @@ func TestRepeatsAreFinishedBehindBusyOutbox(t *testing.T) {
 			return msgs
 		}})
 		c.queueBacklog(10 * backlogLen)
-		time.Sleep(maxRepeatAge - 10*time.Second)
+		time.Sleep(maxRepeatAge / 2)
+		require.Positive(t, c.numUnfinished.Load())
 
-		const gap = 23 * time.Millisecond
+		const gap = 3 * time.Millisecond
 		for range maxRepeatAge / gap {
 			outbox <- []byte("own")
 			time.Sleep(gap)
