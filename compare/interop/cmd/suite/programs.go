@@ -39,7 +39,9 @@ var programs = []program{
 	{
 		name: "dskit (Mimir, Loki, Tempo)", module: "github.com/grafana/dskit@v0.0.0-20260909113722-8b24b9af5808", packages: "./kv/memberlist",
 		fork: "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7",
-		note: "It needs Grafana's fork, with which it is compared instead of v0.7.0.",
+		note: "It needs Grafana's fork, with which it is compared instead of v0.7.0. " +
+			"TestPropagationDelayTracker_SkipsTrackingPropagationDelayOnInitialSync, which has only one node, " +
+			"fails in about 3% of the runs with either library.",
 	},
 	{
 		name: "ckit (Alloy)", module: "github.com/grafana/ckit@v0.0.0-20260226120531-bbed30d6364e", packages: "./...",
