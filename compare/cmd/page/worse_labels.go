@@ -7,9 +7,11 @@ package main
 // must stand alone, because the neighboring rows change with every recording.
 var worseLabels = map[string]string{
 	// kernel.txt
-	"1 node isolated, 20 s: time to converge":    "1 of 24 nodes is isolated for 20 s: time to converge",
-	"All nodes restarted, 1 s: time to converge": "All 24 processes restart: time to converge",
-	"1 node stalled, 40 s: time to converge":     "1 of 24 processes stalls for 40 s: time to converge",
+	"8 nodes killed in sequence, 16 s: time to converge":                             "8 of 24 processes are killed, 2 s apart: time to converge",
+	"Cluster split in half, 90 s: heap before → after, KiB":                          "24 nodes are split in half for 90 s: largest heap before → after the fault, KiB",
+	"1 node isolated, 20 s: open files before → after":                               "1 of 24 nodes is isolated for 20 s: most open files before → after the fault",
+	"50% packet loss, 30 s: heap before → after, KiB":                                "24 nodes lose 50% of their packets for 30 s: largest heap before → after the fault, KiB",
+	"Packets reordered, with delays of up to 100 ms, 30 s: heap before → after, KiB": "The packets of 24 nodes are reordered for 30 s: largest heap before → after the fault, KiB",
 
 	// detector.txt
 	"Idle cluster, N=128: packet traffic per node, bytes/s": "128 idle nodes: UDP traffic per node, bytes/s",
@@ -32,9 +34,9 @@ var worseLabels = map[string]string{
 	"ckit/aged/busy: unsent packets":   "1 of 5 ckit processes crashes in an aged cluster while all traffic is held for half of each second: unsent packets",
 
 	// hosts.txt
-	"dskit, 4 of 12 hosts lost: dials per node per second in the last minute":  "4 of 12 dskit hosts vanish: connection attempts per node per second in the run's last minute",
 	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
 	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
+	"dskit, rolling restart of 36 nodes: time to converge, s":                  "36 dskit nodes are replaced in a rolling restart: time to converge, s",
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
@@ -51,15 +53,18 @@ var worseLabels = map[string]string{
 	"Repeated suspicions: CPU time":                                                                             "100,000 forged suspicions and refutations: CPU time",
 	"Forged moves of members to the address of a third party: packets and connections to that address in 1 min": "500 forged members move to a third party's address: packets and connections to it in 1 min",
 	"Suspects at the address of a third party: packets and connections to that address in 1 min":                "500 forged suspects at a third party's address: packets and connections to it in 1 min",
-	"Push/pull with 20,000 suspects: CPU time in 1 min, relative to 2,500 members":                              "Push/pull with 20,000 forged suspects: CPU time, relative to 2,500 suspects",
 	"Push/pull with 20,000 suspects: CPU time":                                                                  "Push/pull with 20,000 forged suspects: CPU time",
 	"Push/pull that moves 20,000 members: CPU time in 1 min, relative to 2,500 members":                         "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time, relative to 2,500 members",
 	"Push/pull that moves 20,000 members: CPU time":                                                             "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time",
+	"Updates of 20,000 members for a slow `Changes` loop: CPU time for the updates, relative to 2,500 members":  "Forged updates of 20,000 members while a `Changes` loop lags: CPU time, relative to 2,500 members",
+	"Forged log lines: CPU time":                                                                                "Ping to a name with line breaks: CPU time",
 	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
 	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
 	"Membership events for a slow application: CPU time":                                                        "200,000 forged updates while `NotifyUpdate` blocks: CPU time",
 	"One large push/pull: heap retained 1 min later":                                                            "Push/pull with 15 MiB of user state: heap retained 1 min later",
+	"One large push/pull: CPU time":                                                                             "Push/pull with 15 MiB of user state: CPU time",
 	"Forged digests: state exchanges that the node starts":                                                      "Acks with forged digests: state exchanges that the node starts in 10 min",
+	"Decompression bomb in a delta sync: peak heap size":                                                        "Decompression bomb in a delta sync, which v0.7.0 rejects: peak heap size",
 	"Delta syncs with many bucket digests: bytes sent in response":                                              "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: bytes sent in response",
 	"Delta syncs with many bucket digests: CPU time":                                                            "1,000 delta syncs of 4,096 digests, which v0.7.0 rejects: CPU time",
 }
