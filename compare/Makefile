@@ -59,7 +59,7 @@ compare-scale: ## * large clusters; takes 20 minutes and 16 GB of memory
 # The second command adds runs to the experiments whose detection times vary the most.
 compare-profiles: ## * failure detection under the host profiles
 	$(GO) run ./sim/cmd/compare -profiles -seed $(SEED) -seeds 15 -out results $(FLAGS)
-	$(GO) run ./sim/cmd/compare -profiles -seed $(SEED) -seeds 101 -run 'kit/.*/loss|dskit/.*/no-streams' -out results $(FLAGS)
+	$(GO) run ./sim/cmd/compare -profiles -seed $(SEED) -seeds 101 -run 'kit/.*/loss|dskit/.*/(no-streams|stall)' -out results $(FLAGS)
 
 compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
 	$(GO) run ./sim/data -seed $(SEED) -out results
