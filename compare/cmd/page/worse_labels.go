@@ -21,13 +21,11 @@ var worseLabels = map[string]string{
 	"All machines but one fail, local preset, N=5: time until the survivor has detected all failures":  "4 of 5 machines fail, Local preset: time until the survivor has detected all",
 	"All machines but one fail, local preset, N=10: time until the survivor has detected all failures": "9 of 10 machines fail, Local preset: time until the survivor has detected all",
 
-	"Plain UDP: half of the hosts vanish while the traffic of the others is held for up to 1.2 s at a time, N=40: time until the healthy nodes have removed them all": "20 of 40 hosts vanish while the traffic of the others is held for up to 1.2 s at a time: time until all are removed",
+	"A firewall that refuses connections isolates a random node for 5 to 60 s, 20 times, N=3: false positives at the isolated node after it reconnects": "A firewall that refuses connections isolates 1 of 3 nodes 20 times: false positives at that node after it reconnects",
 
 	"Plain UDP: half of the hosts vanish while the traffic of 5 others is held for 16 s at a time, N=40: packet and stream traffic per survivor afterward, bytes/s": "20 of 40 hosts have vanished, and the traffic of 5 survivors is held for 16 s at a time: traffic per survivor, bytes/s",
 
 	// profiles.txt
-	"udp/aged/busy: detection, s":      "1 of 5 processes crashes in an aged cluster while all traffic is held for half of each second: detection time, s",
-	"serf/fresh/busy: detection, s":    "1 of 5 Serf processes crashes while all traffic is held for half of each second: detection time, s",
 	"ckit/fresh/crash: unsent packets": "1 of 6 ckit processes crashes: unsent packets",
 	"ckit/fresh/busy: unsent packets":  "1 of 5 ckit processes crashes while all traffic is held for half of each second: unsent packets",
 	"ckit/aged/crash: unsent packets":  "1 of 6 ckit processes crashes in an aged cluster: unsent packets",
