@@ -42,6 +42,9 @@ var worseLabels = map[string]string{
 	// backlog.txt
 	"A node queues 200 broadcasts of 100 bytes without a fault, N=5: packets that the backlog adds": "1 of 5 nodes queues 200 broadcasts: packets",
 
+	// data.txt
+	"Repair after a node missed a write in a 2 s outage: median": "A node misses a write to a map in a 2 s outage: time until it is repaired, without and with `Reconcile`",
+
 	// performance.txt
 	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "`SendReliable` of 1 MiB without compression, on a transport that discards it: allocations",
 
