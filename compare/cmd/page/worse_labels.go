@@ -34,7 +34,7 @@ var worseLabels = map[string]string{
 	// hosts.txt
 	"dskit, 4 of 12 hosts lost: dials per node per second until the detection": "4 of 12 dskit hosts vanish: connection attempts per node per second until all are removed",
 	"dskit, 4 of 40 hosts lost: dials per node per second until the detection": "4 of 40 dskit hosts vanish: connection attempts per node per second until all are removed",
-	"dskit, rolling restart of 36 nodes: time to converge, s":                  "36 dskit nodes are replaced in a rolling restart: time to converge, s",
+	"dskit, rolling restart of 36 nodes: time to converge, s":                  "Rolling restart of 36 dskit nodes: time to converge, s",
 
 	// scale.txt
 	"Idle cluster, N=128: heap per node for each member": "128 idle nodes: heap per node for each member",
@@ -59,7 +59,7 @@ var worseLabels = map[string]string{
 	"Push/pull with 20,000 suspects: CPU time":                                                                  "Push/pull with 20,000 forged suspects: CPU time",
 	"Push/pull that moves 20,000 members: CPU time in 1 min, relative to 2,500 members":                         "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time, relative to 2,500 members",
 	"Push/pull that moves 20,000 members: CPU time":                                                             "Push/pull that moves 20,000 forged members, which v0.7.0 rejects: CPU time",
-	"Updates of 20,000 members for a slow `Changes` loop: CPU time for the updates, relative to 2,500 members":  "Forged updates of 20,000 members while a `Changes` loop lags: CPU time, relative to 2,500 members",
+	"Updates of 20,000 members for a slow `Changes` loop: CPU time for the updates, relative to 2,500 members":  "Forged updates of 20,000 members while a `Changes` loop lags, which v0.7.0 receives without a loop: CPU time, relative to 2,500 members",
 	"Forged log lines: CPU time":                                                                                "Ping to a name with line breaks: CPU time",
 	"Packets with thousands of messages: heap retained after 1 min of small packets":                            "Packets with thousands of messages: heap retained after 1 min of small packets",
 	"Membership events for a slow application: heap retained, and whether the node acks a ping":                 "200,000 forged updates while `NotifyUpdate` blocks: heap retained, and whether a ping is acked",
