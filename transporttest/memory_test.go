@@ -108,10 +108,13 @@ func (m *memoryTransport) Shutdown() error {
 	defer m.network.mu.Unlock()
 	delete(m.network.transports, m.addr)
 	close(m.done)
-	for range len(m.packets) {
-		<-m.packets
+	for {
+		select {
+		case <-m.packets:
+		default:
+			return nil
+		}
 	}
-	return nil
 }
 
 // The suite detects the node-aware methods whatever their address type is.
@@ -123,5 +126,31 @@ func TestSuiteDetectsNodeAwareTransport(t *testing.T) {
 	}
 	if _, ok := nodeAwareOf(struct{ commonMethods }{m}); ok {
 		t.Error("a plain transport was detected as node-aware")
+	}
+}
+
+// A reader may take packets while Shutdown discards the queued ones. Shutdown must not wait for a
+// packet that the reader has taken.
+func TestMemoryTransportShutsDownDuringRead(t *testing.T) {
+	for range 200 {
+		var network memoryNetwork
+		m := network.open()
+		for range cap(m.packets) {
+			m.packets <- &memoryPacket{}
+		}
+		returned := make(chan struct{})
+		go func() {
+			defer close(returned)
+			_ = m.Shutdown()
+		}()
+		for deadline, isShutDown := time.After(waitTimeout), false; !isShutDown; {
+			select {
+			case <-m.PacketCh():
+			case <-returned:
+				isShutDown = true
+			case <-deadline:
+				t.Fatal("Shutdown did not return")
+			}
+		}
 	}
 }
