@@ -138,19 +138,9 @@ func TestMemoryTransportShutsDownDuringRead(t *testing.T) {
 		for range cap(m.packets) {
 			m.packets <- &memoryPacket{}
 		}
-		returned := make(chan struct{})
-		go func() {
-			defer close(returned)
-			_ = m.Shutdown()
-		}()
-		for deadline, isShutDown := time.After(waitTimeout), false; !isShutDown; {
-			select {
-			case <-m.PacketCh():
-			case <-returned:
-				isShutDown = true
-			case <-deadline:
-				t.Fatal("Shutdown did not return")
-			}
+		newEndpoint[memoryPacket](t, "the transport", m).shutdown(t)
+		if t.Failed() {
+			return
 		}
 	}
 }
