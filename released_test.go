@@ -81,7 +81,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "941e4259/status-fields", found)
+		requireReleased(t, "4287a504/status-fields", found)
 	})
 }
 
@@ -101,7 +101,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "941e4259/metrics", found)
+		requireReleased(t, "4287a504/metrics", found)
 	})
 }
 
@@ -120,7 +120,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "941e4259/log-lines", found)
+	requireReleased(t, "4287a504/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
@@ -147,6 +147,7 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 		"af54ca70": {"127.0.0.1:1": "writer"},
 		"a9868d91": {"127.0.0.1:1": "writer"},
 		"941e4259": {"127.0.0.1:1": "writer"},
+		"4287a504": {"127.0.0.1:1": "writer"},
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
@@ -193,6 +194,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 		"af54ca70/peers.journal": "writer",
 		"a9868d91/peers.journal": "writer",
 		"941e4259/peers.journal": "writer",
+		"4287a504/peers.journal": "writer",
 	} {
 		t.Run(sample, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "peers")
@@ -201,7 +203,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			require.NoError(t, err)
 			inBubble(t, func(t *testing.T) {
 				// The restart is later than the time at which the file was written.
-				restartAt := time.Date(2027, 1, 1, 13, 0, 0, 0, time.UTC)
+				restartAt := time.Date(2027, 1, 1, 22, 0, 0, 0, time.UTC)
 				time.Sleep(time.Until(restartAt))
 				c := newTestCluster(t)
 				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })

@@ -17,7 +17,7 @@ import (
 func TestReleasedFormatsAreRead(t *testing.T) {
 	for _, version := range []string{
 		"8fe12fc", "38488e6", "bb37cbd", "00e29814", "c86596fa", "e6e92339", "e705e3da", "070c3a03", "beaa148f",
-		"af54ca70", "a9868d91", "941e4259",
+		"af54ca70", "a9868d91", "941e4259", "4287a504",
 	} {
 		t.Run(version, func(t *testing.T) { checkReleasedFormats(t, version) })
 	}

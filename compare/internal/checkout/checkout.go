@@ -13,7 +13,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "941e4259f81db916a5a6d6a71b9010f3a6cbf29d"
+const LatestRelease = "4287a504be54106b5fdc4176b9c873810a7143a2"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

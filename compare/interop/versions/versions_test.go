@@ -43,6 +43,7 @@ var releases = []string{
 	"beaa148ff2aa474af5ff3541ad26df9a8607e2ea",
 	"af54ca703a32de656943f8b168b719c8321b386c",
 	"a9868d9168f2f1a756a764bb986eb5c205ddd648",
+	"941e4259f81db916a5a6d6a71b9010f3a6cbf29d",
 	lastRelease,
 }
 
