@@ -1,0 +1,380 @@
+package memberlist
+
+// This file compares the order of a queue's messages and Finished calls with a naive model, and
+// checks the bounds on its buckets.
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// modelQueue is a naive queue that sorts all its items for each operation. It does not model the
+// expiry of repeats or of oversized broadcasts.
+type modelQueue struct {
+	items    []*modelItem
+	repeats  []*modelItem // oldest first
+	finished []string     // the messages that have left the queue, in order
+
+	isBurstReported bool // the node has sent a result as a burst
+	countsOnePacket bool // the queue has learned of that burst
+}
+
+type modelItem struct {
+	id           int
+	msg          string
+	key          string // an item replaces the item with the same key, unless that is empty
+	numTransmits int    // the transmissions that have counted
+	numCopies    int    // all transmissions
+}
+
+func compareByTransmits(a, b *modelItem) int {
+	return cmp.Or(a.numTransmits-b.numTransmits, len(b.msg)-len(a.msg), b.id-a.id)
+}
+
+func compareByCopies(a, b *modelItem) int {
+	return cmp.Or(a.numCopies-b.numCopies, len(b.msg)-len(a.msg), b.id-a.id)
+}
+
+func (m *modelQueue) finish(it *modelItem) {
+	isItem := func(other *modelItem) bool { return other == it }
+	m.items = slices.DeleteFunc(m.items, isItem)
+	m.repeats = slices.DeleteFunc(m.repeats, isItem)
+	m.finished = append(m.finished, it.msg)
+	if len(m.items) == 0 {
+		m.isBurstReported = false
+		m.countsOnePacket = false
+	}
+}
+
+// add queues an item. A plain broadcast empties the queue for a moment if it replaces the only item.
+func (m *modelQueue) add(it *modelItem, isNamed bool) {
+	old := slices.IndexFunc(m.items, func(other *modelItem) bool { return it.key != "" && other.key == it.key })
+	if old >= 0 && !isNamed {
+		m.finish(m.items[old])
+	}
+	m.items = append(m.items, it)
+	if old >= 0 && isNamed {
+		m.finish(m.items[old])
+	}
+}
+
+// fillSpace returns the items that fit into space bytes if they are tried in order.
+func fillSpace(items []*modelItem, overhead, space int) (taken []*modelItem, used int) {
+	for _, it := range items {
+		if size := len(it.msg) + overhead; used+size <= space {
+			taken = append(taken, it)
+			used += size
+		}
+	}
+	return taken, used
+}
+
+// draw returns up to limit bytes. A result of more than packetSpace bytes is a burst.
+func (m *modelQueue) draw(overhead, limit, packetSpace, maxTransmits int) (msgs []string) {
+	if m.isBurstReported && !m.countsOnePacket {
+		m.countsOnePacket = true
+		for _, it := range m.items {
+			it.numTransmits = max(it.numTransmits-1, 0)
+		}
+	}
+	countedSpace := limit
+	if m.countsOnePacket {
+		countedSpace = min(limit, packetSpace)
+	}
+	slices.SortFunc(m.items, compareByTransmits)
+	counted, used := fillSpace(m.items, overhead, countedSpace)
+	m.isBurstReported = m.isBurstReported || used > packetSpace
+
+	result := counted
+	if m.countsOnePacket {
+		result = m.addEarlyCopies(counted, overhead, limit-used)
+	}
+	for _, it := range result {
+		msgs = append(msgs, it.msg)
+		it.numCopies++
+		if m.countsOnePacket && it.numCopies >= maxTransmits && !m.isRepeat(it) {
+			m.repeats = append(m.repeats, it)
+			if len(it.msg)+overhead > packetSpace {
+				m.finish(it)
+			}
+		}
+	}
+	for _, it := range counted {
+		it.numTransmits++
+		if it.numTransmits >= maxTransmits {
+			m.finish(it)
+		}
+	}
+	return msgs
+}
+
+func (m *modelQueue) isRepeat(it *modelItem) bool { return slices.Contains(m.repeats, it) }
+
+// addEarlyCopies returns the counted items and the early copies that fit into space more bytes,
+// with the repeats at the end.
+func (m *modelQueue) addEarlyCopies(counted []*modelItem, overhead, space int) []*modelItem {
+	others := slices.DeleteFunc(slices.Clone(m.items), func(it *modelItem) bool {
+		return m.isRepeat(it) || slices.Contains(counted, it)
+	})
+	slices.SortFunc(others, compareByCopies)
+	result, _ := fillSpace(others, overhead, space)
+	var repeats []*modelItem
+	for _, it := range counted {
+		if m.isRepeat(it) {
+			repeats = append(repeats, it)
+		} else {
+			result = append(result, it)
+		}
+	}
+	slices.SortFunc(result, compareByCopies)
+	return append(result, repeats...)
+}
+
+// beginHandover drops the repeats, and makes the early copies count.
+func (m *modelQueue) beginHandover() {
+	m.prune(len(m.items) - len(m.repeats))
+	m.isBurstReported = false
+	m.countsOnePacket = false
+	for _, it := range m.items {
+		it.numTransmits = it.numCopies
+	}
+}
+
+func (m *modelQueue) prune(maxRetain int) {
+	slices.SortFunc(m.items, compareByCopies)
+	for len(m.items) > max(maxRetain, 0) {
+		if len(m.repeats) > 0 {
+			m.finish(m.repeats[0])
+		} else {
+			m.finish(m.items[len(m.items)-1])
+		}
+	}
+}
+
+// queueWorkload shapes the random operations of a queueModelChecker.
+type queueWorkload struct {
+	numNames    int // number of different names of broadcasts
+	numLengths  int // number of common lengths of messages
+	maxBatch    int // largest number of broadcasts that one step queues
+	maxLimit    int // largest space that a step normally offers, in bytes
+	packetSpace int // a larger result of gossip is a burst
+}
+
+// queueModelChecker applies the same random operations to a queue and to the model, and compares
+// the results.
+type queueModelChecker struct {
+	queueWorkload
+	t          *testing.T
+	random     *rand.Rand
+	queue      *burstQueue
+	model      modelQueue
+	numNodes   int
+	numCreated int
+	finished   []string // the messages that the queue has finished in this step
+}
+
+func newQueueModelChecker(t *testing.T, seed int, workload queueWorkload) *queueModelChecker {
+	c := &queueModelChecker{queueWorkload: workload, t: t, random: rand.New(rand.NewPCG(uint64(seed), 11)), numNodes: 1}
+	c.queue = newBurstQueue(4-seed%4, workload.packetSpace)
+	c.queue.NumNodes = func() int { return c.numNodes }
+	return c
+}
+
+// queueBroadcast adds a random broadcast to the queue and to the model.
+func (c *queueModelChecker) queueBroadcast() {
+	c.numCreated++
+	padding := c.random.IntN(c.numLengths)
+	if c.random.IntN(50) == 0 {
+		padding = c.random.IntN(300)
+	}
+	it := &modelItem{id: c.numCreated, msg: fmt.Sprintf("%05d", c.numCreated) + strings.Repeat(".", padding)}
+	base := plainBroadcast{msg: []byte(it.msg), finished: func() { c.finished = append(c.finished, it.msg) }}
+	name := fmt.Sprint(c.random.IntN(c.numNames))
+	switch c.random.IntN(12) {
+	case 0:
+		it.key = "topic " + name
+		base.topic = name
+		c.queue.QueueBroadcast(&base)
+	case 1:
+		c.queue.QueueBroadcast(&uniqueBroadcast{base})
+	case 2:
+		it.key = name
+		c.queue.QueueBroadcast(&namedUniqueBroadcast{namedBroadcast{base, name}})
+	default:
+		it.key = name
+		c.queue.QueueBroadcast(&namedBroadcast{base, name})
+	}
+	c.model.add(it, it.key == name)
+}
+
+func (c *queueModelChecker) step() {
+	q, model := c.queue, &c.model
+	maxTransmits := q.RetransmitMult * int(math.Ceil(math.Log10(float64(c.numNodes)+1)))
+	limit := c.random.IntN(c.maxLimit)
+	if c.random.IntN(20) == 0 {
+		limit = 10_000
+	}
+	switch n := c.random.IntN(100); {
+	case n < 40:
+		for range 1 + c.random.IntN(c.maxBatch) {
+			c.queueBroadcast()
+		}
+	case n < 85:
+		require.Equal(c.t, model.draw(userOverhead, limit, c.packetSpace, maxTransmits), q.gossip(limit))
+	case n < 92: // a call by the application
+		overhead := c.random.IntN(4)
+		want := model.draw(overhead, limit, math.MaxInt, maxTransmits)
+		require.Equal(c.t, want, drawStrings(q.TransmitLimitedQueue, overhead, limit))
+	case n < 94:
+		model.beginHandover()
+		require.Equal(c.t, model.draw(userOverhead, limit, math.MaxInt, maxTransmits), q.handOver(limit))
+	case n < 97:
+		c.numNodes = c.random.IntN(150)
+	default:
+		maxRetain := c.random.IntN(len(model.items)+10) - 2
+		model.prune(maxRetain)
+		q.Prune(maxRetain)
+	}
+	c.check()
+}
+
+// run takes numSteps random steps, and then resets the queue. It returns whether a bucket was split.
+func (c *queueModelChecker) run(numSteps int) (wasSplit bool) {
+	for range numSteps {
+		c.step()
+		buckets := c.queue.mu.order.buckets
+		for i := 1; i < len(buckets); i++ {
+			wasSplit = wasSplit || buckets[i-1].class == buckets[i].class
+		}
+	}
+	c.model.prune(0)
+	slices.Reverse(c.model.finished)
+	c.queue.Reset()
+	c.check()
+	return wasSplit
+}
+
+func (c *queueModelChecker) check() {
+	require.Equal(c.t, c.model.finished, c.finished, "the calls of Finished")
+	require.Equal(c.t, len(c.model.items), c.queue.NumQueued())
+	checkQueueInvariants(c.t, c.queue.TransmitLimitedQueue)
+	c.model.finished = nil
+	c.finished = nil
+}
+
+// withAndWithoutBursts runs a test for each seed, with small and with unlimited packets.
+func withAndWithoutBursts(t *testing.T, numSeeds int, test func(t *testing.T, seed, packetSpace int)) {
+	for name, packetSpace := range map[string]int{"bursts": 60, "no bursts": math.MaxInt} {
+		for seed := range numSeeds {
+			t.Run(fmt.Sprint(name, " seed ", seed), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) { test(t, seed, packetSpace) })
+			})
+		}
+	}
+}
+
+func TestQueueMatchesModel(t *testing.T) {
+	withAndWithoutBursts(t, numRuns(50, 1000), func(t *testing.T, seed, packetSpace int) {
+		newQueueModelChecker(t, seed, queueWorkload{
+			numNames: 1 + seed%47, numLengths: 1 + seed%29, maxBatch: 4, maxLimit: 200, packetSpace: packetSpace,
+		}).run(60)
+	})
+}
+
+// The queue holds several buckets of equally long messages. Most broadcasts replace an older one, so
+// the buckets also become sparse and are merged.
+func TestQueueMatchesModelWhenDeep(t *testing.T) {
+	withAndWithoutBursts(t, numRuns(3, 100), func(t *testing.T, seed, packetSpace int) {
+		c := newQueueModelChecker(t, seed, queueWorkload{
+			numNames: 4 * maxBucketLen, numLengths: 1 + seed%2, maxBatch: 150, maxLimit: 1500, packetSpace: packetSpace,
+		})
+		require.True(t, c.run(120), "the queue was never deep enough to split a bucket")
+	})
+}
+
+// Replacing nearly all broadcasts, in any order, does not leave each of the others in a bucket of
+// its own.
+func TestQueueMergesSparseBuckets(t *testing.T) {
+	const numKept = maxBucketLen / 2
+	shuffled := rand.New(rand.NewPCG(1, 2)).Perm(numKept * numKept)
+	ascending := slices.Sorted(slices.Values(shuffled))
+	descending := slices.Clone(ascending)
+	slices.Reverse(descending)
+	for _, order := range [][]int{ascending, descending, shuffled} {
+		q := newTestQueue(1, 1)
+		for _, i := range ascending {
+			q.QueueBroadcast(&namedBroadcast{*newPlain("old"), fmt.Sprint(i)})
+		}
+		for _, i := range order {
+			if i%numKept != 0 {
+				q.QueueBroadcast(&namedBroadcast{*newPlain("replaced"), fmt.Sprint(i)})
+			}
+		}
+		checkQueueInvariants(t, q)
+		requireLen(t, q.mu.order.buckets[0].entries, numKept)
+	}
+}
+
+// checkQueueInvariants fails the test if the items are out of order or the queue's bookkeeping does
+// not match them. It runs after every step, so it avoids testify and t.Helper, which would
+// otherwise take most of the time.
+func checkQueueInvariants(t *testing.T, q *TransmitLimitedQueue) {
+	items := orderedItems(t, &q.mu.order)
+	if q.mu.bursts != nil {
+		orderedItems(t, &q.mu.bursts.early)
+	}
+	named := 0
+	for _, it := range items {
+		if it.named {
+			named++
+			if q.mu.byName[it.name] != it {
+				t.Fatalf("the name of item %+v maps to a different item", *it)
+			}
+		}
+	}
+	got := [3]int{q.NumQueued(), q.mu.len, len(q.mu.byName)}
+	if want := [3]int{len(items), len(items), named}; got != want {
+		t.Fatalf("NumQueued, length and number of named items = %v, want %v", got, want)
+	}
+}
+
+// orderedItems returns the items of all buckets in queue order, and checks that the buckets are
+// consistent. Their bounded length is what keeps an overloaded queue from taking quadratic time.
+func orderedItems(t *testing.T, order *queueOrder) (items []*queueItem) {
+	for i := 2; i < len(order.buckets); i++ { // draws may leave the last bucket of a class sparse
+		a, b, next := order.buckets[i-2], order.buckets[i-1], order.buckets[i]
+		if a.class == next.class && len(a.entries)+len(b.entries) <= maxBucketLen/2 {
+			t.Fatalf("neighboring buckets have only %d and %d entries", len(a.entries), len(b.entries))
+		}
+	}
+	buckets := slices.Clone(order.buckets)
+	slices.Reverse(buckets)
+	slices.SortStableFunc(buckets, func(a, b *queueBucket) int { return a.class.numTransmits - b.class.numTransmits })
+	for _, b := range buckets {
+		if len(b.entries) == 0 || len(b.entries) >= maxBucketLen {
+			t.Fatalf("a bucket of class %+v has %d entries", b.class, len(b.entries))
+		}
+		for _, e := range b.entries[len(b.entries):cap(b.entries)] {
+			if e.item != nil {
+				t.Fatalf("a bucket retains the removed item %d", e.id)
+			}
+		}
+		for _, e := range slices.Backward(b.entries) {
+			if e.id != e.item.id || b.class != order.classOf(e.item) {
+				t.Fatalf("misplaced item %+v", *e.item)
+			}
+			items = append(items, e.item)
+		}
+	}
+	if !slices.IsSortedFunc(items, order.compare) {
+		t.Fatal("the items are out of order")
+	}
+	return items
+}
