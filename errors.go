@@ -21,8 +21,8 @@ var (
 	// closed when Config.TCPTimeout has nearly passed, the error matches ErrTimeout.
 	ErrLabelMismatch = errors.New("label does not match")
 
-	// ErrDecrypt means that no key in the Keyring can decrypt a message. Either the two nodes do
-	// not share a key, or the message was corrupted or forged.
+	// ErrDecrypt means that no key in the Keyring can decrypt a message. Either the receiver lacks
+	// the sender's primary key, or the message was corrupted or forged.
 	ErrDecrypt = errors.New("no installed keys could decrypt the message")
 
 	// ErrNotEncrypted means that a node received plaintext although it has keys and

@@ -99,7 +99,7 @@ func (r *keyRejections) record(host string, size int, err error) {
 	}
 }
 
-// isKeyMismatch reports whether err means that two nodes share no key, or that only one encrypts.
+// isKeyMismatch reports whether err means that the keys of two nodes do not match.
 func isKeyMismatch(err error) bool {
 	return errors.Is(err, ErrDecrypt) || errors.Is(err, ErrEncrypted) || errors.Is(err, ErrNotEncrypted)
 }

@@ -32,8 +32,8 @@ type TLSTransportConfig struct {
 	BindPort int
 
 	// TLS configures both the client and the server end of each connection. The transport makes a
-	// copy of it. Certificates and RootCAs are required, and the certificate must be valid for both
-	// server and client authentication. The following fields have different defaults than in
+	// copy of it. A certificate and RootCAs are required, and the certificate must be valid for
+	// both server and client authentication. The following fields have different defaults than in
 	// crypto/tls:
 	//
 	//   - ClientAuth defaults to RequireAndVerifyClientCert, so nodes authenticate each other.
@@ -48,7 +48,8 @@ type TLSTransportConfig struct {
 	//     because other members know only the node's name.
 	//
 	// GetCertificate, GetClientCertificate, GetConfigForClient, VerifyConnection and
-	// VerifyPeerCertificate work as they do in crypto/tls.
+	// VerifyPeerCertificate work as they do in crypto/tls. However, only a certificate in
+	// Certificates gets the metrics and the status page's warning about its expiry.
 	//
 	// With InsecureSkipVerify or any other ClientAuth, a peer without a verified certificate can
 	// become a member unless the application's callbacks reject it, and the transport logs a
@@ -269,8 +270,7 @@ func (t *TLSTransport) Stats() TLSTransportStats {
 }
 
 // EachMetric calls yield for each of the transport's metrics. [Memberlist.EachMetric] includes
-// these metrics. The certificate times cover only the certificates in the Certificates field of the
-// TLS configuration.
+// these metrics.
 func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	put := func(name, help, kind, unit string, value float64) {
 		yield("memberlist_tls_"+name, help, kind, unit, value, t.emit.labels)
