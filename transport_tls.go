@@ -57,9 +57,9 @@ type TLSTransportConfig struct {
 	TLS *tls.Config
 
 	// GetTLS returns the configuration to use from now on, under the same rules as the TLS field.
-	// It is called for each new connection and also every few seconds. Packet connections that were
-	// opened with an older configuration are closed and reopened, so certificates and CAs can be
-	// replaced while the transport is running.
+	// It is called for each new connection and every few seconds while one is open. Packet
+	// connections that were opened with an older configuration are closed and reopened, so
+	// certificates and CAs can be replaced while the transport is running.
 	//
 	// GetTLS must return the same pointer until something changes. If it returns an error, the new
 	// connection fails. Calls never overlap, and while one blocks, the previous configuration is

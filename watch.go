@@ -175,7 +175,7 @@ func (m *Memberlist) preallocStatuses() []NodeStatus {
 // Reconnect attempts last for Config.ReconnectTimeout, unless [Memberlist.Forget] ends them sooner.
 //
 // In each result, Since is when the node died, LastAck is when it last responded to the local node,
-// Accusers names the node that declared it dead, and Deadline is when the reconnect attempts end.
+// Accusers names the node that reported its death, and Deadline is when the reconnect attempts end.
 func (m *Memberlist) Lost() []NodeStatus {
 	var all []NodeStatus
 	m.engine.read(func(q coreQueries, now instant) { all = q.lost(now, m.engine.wallEpoch()) })

@@ -29,7 +29,8 @@ var (
 // the label is empty, it returns buf itself. If the label is longer than [LabelMaxSize] bytes, the
 // error matches [ErrTooLarge].
 //
-// Applications rarely need this function. It exists for compatibility with hashicorp/memberlist.
+// Applications rarely need the label functions, which exist for compatibility with
+// hashicorp/memberlist.
 func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
 	if label == "" {
 		return buf, nil
@@ -44,8 +45,6 @@ func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
 // RemoveLabelHeaderFromPacket splits a packet into its label and the remaining bytes, which are a
 // subslice of buf. If the packet does not have a label header, it returns buf and an empty label.
 // If the header is truncated or empty, the error matches [ErrMalformed].
-//
-// This function exists for compatibility with hashicorp/memberlist.
 func RemoveLabelHeaderFromPacket(buf []byte) (newBuf []byte, label string, err error) {
 	rest, found, err := splitLabel(buf)
 	return rest, string(found), err
@@ -82,8 +81,6 @@ func checkLabel(cfg *Config, label []byte, what string) error {
 // AddLabelHeaderToStream writes a label header to conn. It does not write anything if the label is
 // empty. If the label is longer than [LabelMaxSize] bytes, the error matches [ErrTooLarge]; any
 // other error comes from conn.
-//
-// This function exists for compatibility with hashicorp/memberlist.
 func AddLabelHeaderToStream(conn net.Conn, label string) error {
 	header, err := AddLabelHeaderToPacket(nil, label)
 	if len(header) > 0 {
@@ -99,8 +96,6 @@ func AddLabelHeaderToStream(conn net.Conn, label string) error {
 //
 // If the header is truncated or empty, the error matches [ErrMalformed]; any other error comes from
 // conn. After an error, the caller must close conn.
-//
-// This function exists for compatibility with hashicorp/memberlist.
 func RemoveLabelHeaderFromStream(conn net.Conn) (net.Conn, string, error) {
 	buffered := bufio.NewReader(conn)
 	label, err := readLabel(buffered)
