@@ -270,7 +270,7 @@ func (t *TLSTransport) Stats() TLSTransportStats {
 }
 
 // EachMetric calls yield for each of the transport's metrics. [Memberlist.EachMetric] includes
-// these metrics.
+// them.
 func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	put := func(name, help, kind, unit string, value float64) {
 		yield("memberlist_tls_"+name, help, kind, unit, value, t.emit.labels)

@@ -29,8 +29,7 @@ var (
 // the label is empty, it returns buf itself. If the label is longer than [LabelMaxSize] bytes, the
 // error matches [ErrTooLarge].
 //
-// Applications rarely need the label functions, which exist for compatibility with
-// hashicorp/memberlist.
+// The four label functions exist for compatibility with hashicorp/memberlist.
 func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
 	if label == "" {
 		return buf, nil
