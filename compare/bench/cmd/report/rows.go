@@ -45,6 +45,8 @@ var rows = []row{
 	{name: "queue, 100,000 deep: put", title: "Add a broadcast to a queue of 100,000", bench: "QueuePut", unit: cpu},
 	{name: "queue, 100,000 deep: get a packet full", title: "Fill a packet from a queue of 100,000 broadcasts", bench: "QueueGet", unit: cpu},
 	{name: "queue, 8 writers and a reader", title: "Broadcast queue with 8 concurrent writers and one reader", bench: "QueueContended", unit: cpu},
+	{name: "queue, overload of 15,000", title: "Overload a queue with 15,000 broadcasts and drain it", bench: "QueueOverload/15000", unit: cpu, time: "10x"},
+	{name: "queue, overload of 150,000", title: "Overload a queue with 150,000 broadcasts and drain it", bench: "QueueOverload/150000", unit: cpu, time: "1x"},
 	{name: "`Members()`, 10,000", title: "`Members` with 10,000 members", bench: "Members", unit: cpu},
 	{name: "`NumMembers()`, 10,000", title: "`NumMembers` with 10,000 members", bench: "NumMembers", unit: cpu},
 	{name: "`LocalNode()`", title: "`LocalNode`", bench: "LocalNode", unit: cpu},
