@@ -8,6 +8,43 @@
 groups:
   - name: memberlist
     rules:
+      # The recording rules count the members that each node has lost, for MemberlistMembersLost.
+      # They build on each other, so keep them in this order, and in the same group as the alert.
+      - record: instance:memberlist_members:live
+        expr: sum without (state) (memberlist_members{state=~"alive|suspect"}) unless memberlist_up == 0
+
+      - record: cluster:memberlist_members:live
+        expr: max by (cluster, namespace, job, pool) (instance:memberlist_members:live)
+
+      # How far the node's member count is below the cluster's usual size, which is the size that it
+      # has reached for 5 of the last 20 minutes. The extra nodes of a short rolling update therefore
+      # do not count, but a scale-down does.
+      - record: instance:memberlist_members:below_usual
+        expr: >-
+          floor(quantile_over_time(0.75, cluster:memberlist_members:live[20m]))
+          - on (cluster, namespace, job, pool) group_right instance:memberlist_members:live
+
+      # The balance rises with each join and falls with each death. A leave, which is a dead message
+      # that is not a death, does not change it. Adding the start time keeps the balance from falling
+      # when a restart resets the node's counters.
+      - record: instance:memberlist_members:balance
+        expr: >-
+          instance:memberlist_members:live
+          + (memberlist_dead_messages_total - memberlist_deaths_total)
+          + floor(memberlist_start_time_seconds)
+
+      # The deaths of the last ten minutes that no later join has made up for.
+      - record: instance:memberlist_members:unreplaced
+        expr: max_over_time(instance:memberlist_members:balance[10m]) - instance:memberlist_members:balance
+
+      # A node that reconnects reports its lost members itself. If reconnecting is off, as under Serf,
+      # memberlist_lost stays 0, and the smaller of the two estimates above takes its place.
+      - record: instance:memberlist_members:lost
+        expr: >-
+          (memberlist_lost and max_over_time(memberlist_lost[10m]) > 0)
+          or (instance:memberlist_members:below_usual < instance:memberlist_members:unreplaced)
+          or instance:memberlist_members:unreplaced
+
       - alert: MemberlistUnhealthy
         expr: >-
           memberlist_health_score >= 0.5 * (memberlist_health_score_max > 0)
@@ -28,17 +65,18 @@ groups:
       - alert: MemberlistMembersLost
         expr: >-
           max by (cluster, namespace, job, pool) (
-            (memberlist_lost > 1) > 0.1 * sum without (state) (memberlist_members{state=~"alive|suspect"})
-            and increase(memberlist_deaths_total[10m]) > 0.1 * sum without (state) (memberlist_members{state=~"alive|suspect"})
-            and memberlist_deaths_total - min_over_time(memberlist_deaths_total[20m]) > 1
-            unless memberlist_up == 0)
+            instance:memberlist_members:lost > 1
+            and instance:memberlist_members:lost > 0.1 * instance:memberlist_members:live
+            and increase(memberlist_deaths_total[10m]) > 0.1 * instance:memberlist_members:live
+            and memberlist_deaths_total - min_over_time(memberlist_deaths_total[20m]) > 1)
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "More than a tenth of the members of {{ $labels.job }} have died: {{ $value }}"
           description: >-
             Either the nodes crashed or the network to them is down. To list them, run: memberlist doctor
-            {{ printf "memberlist_lost{cluster=%q,namespace=%q,job=%q,pool=%q} == %v" $labels.cluster $labels.namespace $labels.job $labels.pool $value
+            {{ printf "instance:memberlist_members:lost{cluster=%q,namespace=%q,job=%q,pool=%q} == %v"
+            $labels.cluster $labels.namespace $labels.job $labels.pool $value
             | query | sortByLabel "instance" | first | label "instance" | stripPort }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistmemberslost
 
@@ -88,9 +126,10 @@ groups:
             memberlist doctor {{ stripPort $labels.instance }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistwarns
 
+      # If a node has never completed a push/pull, the time counts from its start.
       - alert: MemberlistNotInSync
         expr: >-
-          time() - (memberlist_push_pull_last_success_seconds > 0) > 900
+          time() - (memberlist_push_pull_last_success_seconds > 0 or memberlist_start_time_seconds) > 900
           and sum without (state) (memberlist_members{state=~"alive|suspect"}) > 1
           unless memberlist_up == 0
         for: 5m

@@ -72,6 +72,37 @@ tests:
                 Either the nodes crashed or the network to them is down. To list them, run: memberlist doctor
                 10.0.0.1
 
+  - name: two of five nodes die while reconnecting is off
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_members{job="web",instance="a:80",state="alive"}', values: '5x15 3x4 5x9'}
+      - {series: 'memberlist_deaths_total{job="web",instance="a:80"}', values: '0x15 2x14'}
+      - {series: 'memberlist_dead_messages_total{job="web",instance="a:80"}', values: '0x15 2x14'}
+      - {series: 'memberlist_lost{job="web",instance="a:80"}', values: '0x30'}
+      - {series: 'memberlist_start_time_seconds{job="web",instance="a:80"}', values: '0.1x30'}
+    alert_rule_test:
+      - {eval_time: 21m, alertname: MemberlistMembersLost, exp_alerts: []} # they are back
+      - eval_time: 17m
+        alertname: MemberlistMembersLost
+        exp_alerts:
+          - exp_labels: {job: web, severity: critical}
+            exp_annotations:
+              runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistmemberslost
+              summary: "More than a tenth of the members of web have died: 2"
+              description: >-
+                Either the nodes crashed or the network to them is down. To list them, run: memberlist doctor a
+
+  - name: two of five nodes die and are forgotten
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_members{job="web",instance="a:80",state="alive"}', values: '5x15 3x14'}
+      - {series: 'memberlist_deaths_total{job="web",instance="a:80"}', values: '0x15 2x14'}
+      - {series: 'memberlist_dead_messages_total{job="web",instance="a:80"}', values: '0x15 2x14'}
+      - {series: 'memberlist_lost{job="web",instance="a:80"}', values: '0x15 2x2 0x11'}
+      - {series: 'memberlist_start_time_seconds{job="web",instance="a:80"}', values: '0.1x30'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: MemberlistMembersLost, exp_alerts: []}
+
   - name: one of three nodes dies
     interval: 1m
     input_series:
@@ -232,6 +263,23 @@ tests:
     alert_rule_test:
       - {eval_time: 10m, alertname: MemberlistNotInSync, exp_alerts: []}
       - eval_time: 30m
+        alertname: MemberlistNotInSync
+        exp_alerts:
+          - exp_labels: {job: web, instance: a, severity: warning}
+            exp_annotations:
+              runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistnotinsync
+              summary: a has not completed a push/pull for 20 minutes
+              description: TCP between the nodes is blocked, or PushPullInterval is longer than this rule expects.
+
+  - name: a node restarts while TCP is blocked, and learns of members through gossip
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_members{job="web",instance="a",state="alive"}', values: '5x40'}
+      - {series: 'memberlist_push_pull_last_success_seconds{job="web",instance="a"}', values: '60x9 0x30'}
+      - {series: 'memberlist_start_time_seconds{job="web",instance="a"}', values: '1x9 600x30'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: MemberlistNotInSync, exp_alerts: []}
+      - eval_time: 32m
         alertname: MemberlistNotInSync
         exp_alerts:
           - exp_labels: {job: web, instance: a, severity: warning}

@@ -352,21 +352,41 @@ func TestAlertsDoNotFireDuringRollingUpdate(t *testing.T) {
 // checkNoAlertFires evaluates every alert against the series, once per minute.
 func checkNoAlertFires(t *testing.T, all scrapedSeries, step time.Duration, steps int) {
 	t.Helper()
-	rules, err := filepath.Abs("alerts.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	tests := fmt.Sprintf("rule_files: [%s]\nevaluation_interval: 1m\ntests:\n  - interval: %v\n    input_series:\n", rules, step)
-	for series, values := range all {
-		tests += fmt.Sprintf("      - {series: '%s', values: '%s'}\n", series, strings.Join(values, " "))
-	}
-	tests += "    alert_rule_test:\n"
+	tests := all.input(step) + "    alert_rule_test:\n"
 	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t, "alerts.yml"), -1) {
 		for at := time.Minute; at < time.Duration(steps)*step; at += time.Minute {
 			tests += fmt.Sprintf("      - {eval_time: %v, alertname: %s, exp_alerts: []}\n", at, alert[1])
 		}
 	}
-	file := filepath.Join(t.TempDir(), "rolling.yml")
+	runRuleTests(t, tests)
+}
+
+// input returns the beginning of a rule test, with s as its input series.
+func (s scrapedSeries) input(step time.Duration) string {
+	var text strings.Builder
+	fmt.Fprintf(&text, "  - interval: %v\n    input_series:\n", step)
+	for series, values := range s {
+		fmt.Fprintf(&text, "      - {series: '%s', values: '%s'}\n", series, strings.Join(values, " "))
+	}
+	return text.String()
+}
+
+// queryTest returns the end of a rule test, which expects a query to return one value without
+// labels.
+func queryTest(query string, at time.Duration, want int) string {
+	return fmt.Sprintf("    promql_expr_test:\n      - {expr: '%s', eval_time: %v, exp_samples: [{labels: '{}', value: %d}]}\n",
+		query, at, want)
+}
+
+// runRuleTests runs rule tests against alerts.yml.
+func runRuleTests(t *testing.T, tests string) {
+	t.Helper()
+	rules, err := filepath.Abs("alerts.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	tests = fmt.Sprintf("rule_files: [%s]\nevaluation_interval: 1m\ntests:\n", rules) + tests
+	file := filepath.Join(t.TempDir(), "tests.yml")
 	if err := os.WriteFile(file, []byte(tests), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -388,26 +408,63 @@ type panel struct {
 	}
 }
 
-// To check the dashboard's queries, the test passes them to promtool as recording rules.
-func TestDashboardIsValid(t *testing.T) {
-	var dashboard struct {
-		Title, UID string
-		Panels     []panel
-	}
+// readPanels returns the dashboard's panels.
+func readPanels(t *testing.T) []panel {
+	t.Helper()
+	var dashboard struct{ Panels []panel }
 	if err := json.Unmarshal([]byte(readFile(t, "dashboard.json")), &dashboard); err != nil {
 		t.Fatal(err)
 	}
+	return dashboard.Panels
+}
+
+// The node "stopped" was shut down in a process that still exports its last values. The node
+// "running" has lost members since, and has never completed a push/pull.
+func TestDashboardShowsRunningNodes(t *testing.T) {
+	series := scrapedSeries{
+		`memberlist_up{instance="stopped"}`:                        {"0"},
+		`memberlist_members{instance="stopped",state="alive"}`:     {"5"},
+		`memberlist_members{instance="stopped",state="suspect"}`:   {"1"},
+		`memberlist_health_score{instance="stopped",about="self"}`: {"4"},
+		`memberlist_view{instance="stopped"}`:                      {"1"},
+
+		`memberlist_up{instance="running"}`:                             {"1"},
+		`memberlist_members{instance="running",state="alive"}`:          {"2"},
+		`memberlist_members{instance="running",state="suspect"}`:        {"0"},
+		`memberlist_health_score{instance="running",about="self"}`:      {"1"},
+		`memberlist_view{instance="running"}`:                           {"2"},
+		`memberlist_push_pull_last_success_seconds{instance="running"}`: {"0"},
+		`memberlist_start_time_seconds{instance="running"}`:             {"10"},
+	}
+	variables := strings.NewReplacer("$cluster", "", "$namespace", "", "$job", "", "$pool", "", "$instance", ".*")
+	queries := make(map[string]string)
+	for _, p := range readPanels(t) {
+		queries[p.Title] = "sum(" + variables.Replace(p.Targets[0].Expr) + ")"
+	}
+	tests := ""
+	for title, want := range map[string]int{
+		"Members alive": 2, "Suspect": 0, "Worst health score": 1, "Diverging views": 0,
+		"Time since the last push/pull": 50,
+	} {
+		tests += series.input(time.Minute) + queryTest(queries[title], time.Minute, want)
+	}
+	runRuleTests(t, tests)
+}
+
+// To check the dashboard's queries, the test passes them to promtool as recording rules.
+func TestDashboardIsValid(t *testing.T) {
+	panels := readPanels(t)
 	// This selector also matches series that lack some of the labels.
 	const cluster = `{cluster="$cluster",namespace="$namespace",job="$job",pool="$pool"`
 	rules := "groups:\n  - name: dashboard\n    rules:\n"
-	for i, p := range dashboard.Panels {
+	for i, p := range panels {
 		if p.Title == "" || len(p.Targets) == 0 || p.GridPos.X+p.GridPos.W > 24 {
 			t.Error(p)
 		}
 		if p.Type == "stat" && p.FieldConfig.Defaults.Thresholds == nil {
 			t.Error("panel has no thresholds, so Grafana shows values of 80 and above in red:", p.Title)
 		}
-		if slices.ContainsFunc(dashboard.Panels[:i], func(q panel) bool { return q.ID == p.ID || q.GridPos == p.GridPos }) {
+		if slices.ContainsFunc(panels[:i], func(q panel) bool { return q.ID == p.ID || q.GridPos == p.GridPos }) {
 			t.Error("panel has the ID or position of another panel:", p.Title)
 		}
 		for j, target := range p.Targets {

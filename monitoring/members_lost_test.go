@@ -1,0 +1,184 @@
+package monitoring
+
+// This file tests the alert MemberlistMembersLost against the metrics of nodes that crash, leave
+// and restart, with and without reconnecting.
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+const scrapeInterval = 30 * time.Second
+
+// membershipSeries matches the series that the alert needs. promtool is faster without the others.
+var membershipSeries = regexp.MustCompile(`^memberlist_(members|lost|up|start_time|deaths|dead_messages)`)
+
+// scrapedCluster is a cluster in virtual time whose metrics are recorded. A node's number determines
+// its name, its address and its instance label.
+type scrapedCluster struct {
+	t                 *testing.T
+	reconnectInterval time.Duration
+	startedAt         time.Time
+	network           memberlist.MockNetwork
+	running           map[int]*memberlist.Memberlist
+	addresses         map[int]string // includes the nodes that have stopped
+	series            scrapedSeries
+	numScrapes        int
+}
+
+// start starts or restarts nodes, and joins them to the running ones.
+func (c *scrapedCluster) start(nodes ...int) {
+	for _, i := range nodes {
+		config := memberlist.DefaultLANConfig()
+		config.Name = fmt.Sprint("web-", i)
+		config.LogOutput = io.Discard
+		config.ReconnectInterval = c.reconnectInterval
+		if address, ok := c.addresses[i]; ok {
+			transport, err := c.network.NewTransportAt(config.Name, address)
+			c.check(err)
+			config.Transport = transport
+		} else {
+			config.Transport = c.network.NewTransport(config.Name)
+		}
+		node, err := memberlist.Create(config)
+		c.check(err)
+		c.t.Cleanup(func() { _ = node.Shutdown() })
+		for peer := range c.running {
+			_, err := node.Join([]string{c.addresses[peer]})
+			c.check(err)
+		}
+		c.running[i] = node
+		c.addresses[i] = node.LocalNode().Address()
+	}
+}
+
+// crash stops nodes without Leave.
+func (c *scrapedCluster) crash(nodes ...int) {
+	for _, i := range nodes {
+		c.check(c.running[i].Shutdown())
+		delete(c.running, i)
+	}
+}
+
+// leave stops nodes gracefully.
+func (c *scrapedCluster) leave(nodes ...int) {
+	for _, i := range nodes {
+		c.check(c.running[i].Leave(5 * time.Second))
+		c.crash(i)
+	}
+}
+
+// restartInPairs restarts the first n nodes under the same names, as a StatefulSet does.
+func (c *scrapedCluster) restartInPairs(n int, stop func(...int)) {
+	for i := 0; i < n; i += 2 {
+		stop(i, i+1)
+		c.run(30 * time.Second)
+		c.start(i, i+1)
+		c.run(time.Minute)
+	}
+}
+
+// replaceInPairs replaces the first n nodes as a Deployment does: the new nodes have new names, and
+// start before the old ones stop.
+func (c *scrapedCluster) replaceInPairs(n int, stop func(...int)) {
+	for i := 0; i < n; i += 2 {
+		c.start(n+i, n+i+1)
+		c.run(time.Minute)
+		stop(i, i+1)
+	}
+}
+
+// run lets time pass, and scrapes the running nodes.
+func (c *scrapedCluster) run(d time.Duration) {
+	for range d / scrapeInterval {
+		time.Sleep(scrapeInterval)
+		for i, node := range c.running {
+			c.series.scrape(node, c.addresses[i], c.numScrapes, c.startedAt)
+		}
+		c.numScrapes++
+		for name, values := range c.series {
+			if len(values) < c.numScrapes {
+				c.series[name] = append(values, "stale")
+			}
+		}
+	}
+}
+
+func (c *scrapedCluster) check(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// recordScenario runs a scenario in a cluster of six nodes, and for three minutes afterward.
+func recordScenario(t *testing.T, reconnectInterval time.Duration, scenario func(*scrapedCluster)) (c *scrapedCluster) {
+	synctest.Test(t, func(t *testing.T) {
+		c = &scrapedCluster{
+			t: t, reconnectInterval: reconnectInterval, startedAt: time.Now(), series: make(scrapedSeries),
+			running: make(map[int]*memberlist.Memberlist), addresses: make(map[int]string),
+		}
+		c.start(0, 1, 2, 3, 4, 5)
+		c.run(12 * time.Minute)
+		scenario(c)
+		c.run(3 * time.Minute)
+	})
+	maps.DeleteFunc(c.series, func(name string, _ []string) bool { return !membershipSeries.MatchString(name) })
+	return c
+}
+
+func TestMembersLostFiresOnlyForCrashes(t *testing.T) {
+	// The outcome is the number of lost members if the alert is firing, -1 if it has stopped
+	// firing, and 0 if it has never fired.
+	const firing = `ALERTS{alertname="MemberlistMembersLost",alertstate="firing"}`
+	const outcome = "(max(instance:memberlist_members:lost) and on () " + firing + ")" +
+		" or -count(count_over_time(" + firing + "[1h])) or vector(0)"
+	tests := ""
+	for _, s := range []struct {
+		name            string
+		wantOn, wantOff int // the outcome with reconnecting on and off
+		run             func(*scrapedCluster)
+	}{
+		{"one crash", 0, 0, func(c *scrapedCluster) { c.crash(0) }},
+		{"two crashes", 2, 2, func(c *scrapedCluster) { c.crash(0, 1) }},
+		{"one survivor", 5, 5, func(c *scrapedCluster) { c.crash(0, 1, 2, 3, 4) }},
+		{"scale-down", 0, 0, func(c *scrapedCluster) { c.leave(0, 1, 2) }},
+		{"restarts", 0, 0, func(c *scrapedCluster) { c.restartInPairs(6, c.leave) }},
+		{"restarts without Leave", 0, 0, func(c *scrapedCluster) { c.restartInPairs(6, c.crash) }},
+		{"new names", 0, 0, func(c *scrapedCluster) { c.replaceInPairs(6, c.leave) }},
+		{"new names without Leave", 6, 0, func(c *scrapedCluster) { c.replaceInPairs(6, c.crash) }},
+		{"crashes after restarts", 2, 2, func(c *scrapedCluster) {
+			c.restartInPairs(6, c.leave)
+			c.crash(0, 1)
+		}},
+		{"crashes after a scale-down", 2, 2, func(c *scrapedCluster) {
+			c.leave(4, 5)
+			c.crash(0, 1)
+		}},
+		{"crashes after a scale-up", 2, 2, func(c *scrapedCluster) {
+			c.start(6, 7)
+			c.run(6 * time.Minute)
+			c.crash(0, 1)
+		}},
+		{"scale-down, restarts without Leave and one crash", 0, 0, func(c *scrapedCluster) {
+			c.leave(4, 5)
+			c.restartInPairs(4, c.crash)
+			c.crash(3)
+		}},
+	} {
+		for interval, want := range map[time.Duration]int{memberlist.DefaultLANConfig().ReconnectInterval: s.wantOn, 0: s.wantOff} {
+			c := recordScenario(t, interval, s.run)
+			// promtool reports a failure with its query, so the scenario's name is a comment in it.
+			query := fmt.Sprintf("%s # %s, ReconnectInterval %v", outcome, s.name, interval)
+			tests += c.series.input(scrapeInterval) + queryTest(query, time.Duration(c.numScrapes-1)*scrapeInterval, want)
+		}
+	}
+	runRuleTests(t, tests)
+}
