@@ -351,7 +351,7 @@ func TestCertificateRejectionDoesNotExplainOtherFaults(t *testing.T) {
 func TestCertificateOfJoiningNodeIsReportedByHost(t *testing.T) {
 	s := newScenario("a")
 	s.observe("a", queryTime-5, 0, memberlist.ReasonCertificateMismatch, "a", "10.0.0.9")
-	got := rejectedPeers(s.survey().observers, nil)
+	got := rejectedPeers(s.survey().observers, nil, nil)
 	require.Len(t, got, 1)
 	require.Equal(t, "certificate", got[0].Kind)
 	require.Equal(t, []string{"10.0.0.9"}, got[0].Nodes)
