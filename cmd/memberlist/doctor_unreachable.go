@@ -75,9 +75,10 @@ func (d *nodeDiagnosis) checkAddress(isSilent bool) *finding {
 	respondsAtRoutableAddr := func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }
 	switch {
 	case d.actualAddr != "" && d.list == nil:
-		advice := "Set Config.AdvertiseAddr on " + d.Name + " if the other members cannot reach the advertised address either. " +
+		advice := "Set " + advertiseSettings(d.Addr, d.actualAddr, d.nodes) + " on " + d.Name +
+			" if the other members cannot reach the advertised address either. " +
 			"Otherwise check the path from this host for a firewall and for packet loss."
-		if d.isLocal() {
+		if d.mayBeElsewhere || (d.isLocal() && !isLocalAddr(d.actualAddr)) {
 			advice = localAddressAdvice(d.Name)
 		}
 		return d.report(findingAddress, advertises+" but does not respond there; it is running at "+d.actualAddr+".", advice)
@@ -90,7 +91,7 @@ func (d *nodeDiagnosis) checkAddress(isSilent bool) *finding {
 		return d.report(findingSilent, d.silenceText(), "Other hosts cannot reach that address. "+localAddressAdvice(d.Name))
 	case d.isShadowed:
 		return d.reportRemovable(findingAddress, advertises+", but another node responds there.",
-			"If "+d.Name+" is still running, set its Config.AdvertiseAddr to an address that no other host has.")
+			"If "+d.Name+" is still running, set its Config.AdvertiseAddr and AdvertisePort to an address that no other host has.")
 	case d.replaced:
 		return d.reportRemovable(findingReplaced, d.who+" does not respond, but a node with a different name does, and that node is not a member.",
 			"If that node belongs to this cluster, find out why it has not joined. Either way, "+d.Name+" is no longer running at that address.")

@@ -105,7 +105,7 @@ func isProtocolAlert(err error) bool {
 // portHint returns a sentence that names the usual port of the transport, or "" if addr has that
 // port. It helps users who copy an address from a monitoring system.
 func (t transportName) portHint(addr string) string {
-	port, hint := "7946", "the gossip port (%s by default), not a metrics or HTTP port"
+	port, hint := defaultPort, "the gossip port (%s by default), not a metrics or HTTP port"
 	switch t {
 	case transportCkit:
 		port, hint = "12345", "the application's HTTP port (%s by default in Alloy)"

@@ -35,13 +35,16 @@ func (c *command) config(name, bind string) (*memberlist.Config, error) {
 	return config, nil
 }
 
+// defaultPort is the port of the presets.
+const defaultPort = "7946"
+
 // withPort adds the default port to an address that has none.
 func withPort(addr string) string {
 	addr = strings.TrimSpace(addr)
 	if _, _, err := net.SplitHostPort(addr); err == nil {
 		return addr
 	}
-	return net.JoinHostPort(strings.Trim(addr, "[]"), "7946")
+	return net.JoinHostPort(strings.Trim(addr, "[]"), defaultPort)
 }
 
 // create creates a node, with a TLS transport if the flags configure one.

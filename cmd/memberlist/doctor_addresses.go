@@ -1,0 +1,158 @@
+package main
+
+// This file explains, for the doctor command, a name that appears at several addresses: the member
+// has moved, it advertises a wrong address, or two nodes have its name.
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+
+	"github.com/memberlist/memberlist"
+)
+
+// examineOtherAddrs checks the members at the further addresses that the members' lists have for
+// them, and stores the results in their atOtherAddrs.
+func (e *examination) examineOtherAddrs(ctx context.Context, nodes []*checkedNode) {
+	members := slices.DeleteFunc(slices.Clone(nodes), func(p *checkedNode) bool { return p.node.Name == "" })
+	var added []*checkedNode
+	for _, p := range members {
+		checks := checksOf(p.Name, nodes)
+		for _, addr := range sortedKeys(countListsByAddr(p.Name, nodes)) {
+			if !slices.ContainsFunc(checks, func(other *checkedNode) bool { return other.Addr == addr }) {
+				p.atOtherAddrs = append(p.atOtherAddrs, &checkedNode{nodeInfo: nodeInfo{Name: p.Name, Addr: addr}, node: p.node})
+			}
+		}
+		added = append(added, p.atOtherAddrs...)
+	}
+	e.examineAll(ctx, added)
+	for _, p := range members {
+		for _, other := range p.atOtherAddrs {
+			if p.noAck && other.advertisedAddr() == p.Addr {
+				p.actualAddr = other.Addr // unlike a given address, this one is known to other members
+			}
+		}
+	}
+}
+
+// checksOf returns the checks of the named member, one for each address.
+func checksOf(name string, nodes []*checkedNode) (checks []*checkedNode) {
+	for _, p := range nodes {
+		if p.node.Name == name {
+			checks = append(checks, p)
+			checks = append(checks, p.atOtherAddrs...)
+		}
+	}
+	return checks
+}
+
+// countListsByAddr returns how many lists have the named member as alive or suspect at each address.
+func countListsByAddr(name string, nodes []*checkedNode) map[string]int {
+	numLists := make(map[string]int)
+	for _, p := range nodes {
+		if state, addr, listed := p.list.get(name); listed && state != memberlist.StateLeft && state != memberlist.StateDead {
+			numLists[addr]++
+		}
+	}
+	return numLists
+}
+
+// advertisedAddr returns the address at which the member lists itself, or p.Addr if that is
+// unknown. Only an ack shows that the list from p.Addr is the member's own.
+func (p *checkedNode) advertisedAddr() string {
+	if _, addr, listed := p.list.get(p.Name); listed && !p.noAck {
+		return addr
+	}
+	return p.Addr
+}
+
+// nameConflicts returns a finding if p's name appears at another address, among the checked nodes
+// or in a member list. Two nodes have the name only if both respond and advertise different
+// addresses, because the lists keep the former address of a member that has moved.
+func (p *checkedNode) nameConflicts(nodes []*checkedNode) []finding {
+	numLists := countListsByAddr(p.Name, nodes)
+	all := sortedKeys(numLists)
+	var running []*checkedNode
+	for _, other := range checksOf(p.Name, nodes) {
+		all = append(all, other.Addr)
+		if other.isRunning() {
+			running = append(running, other)
+		}
+	}
+	slices.Sort(all)
+	all = slices.Compact(all)
+	if len(all) < 2 {
+		return nil
+	}
+	text := fmt.Sprintf("The members disagree on the address of %s: they list it at %s.", p.Name, joinNames(all))
+	advice := "If it has moved, the members accept the new address after they have declared the former one dead, or dropped it. " +
+		"If this persists, two nodes may have that name: look for a process at each of these addresses."
+	duplicate := slices.IndexFunc(running, func(other *checkedNode) bool { return other.advertisedAddr() != running[0].advertisedAddr() })
+	unadvertised := slices.IndexFunc(running, func(other *checkedNode) bool { return other.advertisedAddr() != other.Addr })
+	switch {
+	case duplicate >= 0:
+		text, advice = describeDuplicate(p.Name, running[0].Addr, running[duplicate].Addr, numLists)
+	case unadvertised >= 0:
+		text, advice = running[unadvertised].describeUnadvertised(running, nodes)
+	case len(running) == 1:
+		text += " It responds only at " + running[0].Addr + "."
+	}
+	return []finding{{findingName, []string{p.Name}, text, advice, nil}}
+}
+
+// describeDuplicate words the finding for two nodes with one name, at the given addresses.
+func describeDuplicate(name, first, second string, numLists map[string]int) (text, advice string) {
+	text = fmt.Sprintf("Two nodes are named %s: one at %s and one at %s.", name, first, second)
+	if numLists[first] == numLists[second] {
+		return text, "Give each node a unique Config.Name."
+	}
+	if numLists[first] > numLists[second] {
+		first, second = second, first
+	}
+	return text, fmt.Sprintf("Change Config.Name on the node at %s, because most members list the one at %s.", first, second)
+}
+
+// describeUnadvertised words the finding for a member that responds at p.Addr, where its peers list
+// it, but advertises another address. running holds all checks to which the member responded.
+func (p *checkedNode) describeUnadvertised(running, nodes []*checkedNode) (text, advice string) {
+	advertised := p.advertisedAddr()
+	settings := advertiseSettings(advertised, p.Addr, nodes) + " on " + p.Name
+	if slices.ContainsFunc(running, func(other *checkedNode) bool { return other.Addr == advertised }) {
+		// This host, which may be the member's own, can have a route that the peers lack.
+		return fmt.Sprintf("%s advertises %s, but other members list it at %s. One node responds at both addresses from here.", p.Name, advertised, p.Addr),
+			"If it has moved, the members accept the new address once they reach it there. If this persists, set " + settings + "."
+	}
+	return fmt.Sprintf("%s advertises %s but does not respond there. It responds at %s, where other members list it.", p.Name, advertised, p.Addr),
+		"Set " + settings + ". The members ignore its updates while they cannot reach the advertised address."
+}
+
+// advertiseSettings returns the settings, with their values, that make a node advertise actual
+// instead of advertised. AdvertiseAddr puts AdvertisePort into effect, so a port other than the
+// default has to be set even if it does not change.
+func advertiseSettings(advertised, actual string, nodes []*checkedNode) string {
+	oldHost, oldPort, _ := net.SplitHostPort(advertised)
+	host, port, _ := net.SplitHostPort(actual)
+	portSetting := "Config.AdvertisePort to " + port
+	if host == oldHost {
+		return portSetting
+	}
+	hasLocalMember := slices.ContainsFunc(nodes, func(p *checkedNode) bool { return p.list != nil && p.isLocal() })
+	if isLocalAddr(actual) && !hasLocalMember {
+		host = "a reachable address"
+	}
+	addrSetting := "Config.AdvertiseAddr to " + host
+	if port == oldPort && port == defaultPort {
+		return addrSetting
+	}
+	return addrSetting + " and " + portSetting
+}
+
+// hasMoved reports whether the member does not respond at this address, but runs at another address
+// at which it is listed.
+func (p *checkedNode) hasMoved(nodes []*checkedNode) bool {
+	isAbsent := p.noAck && (p.noResponse() || p.replaced)
+	return isAbsent && p.node.Name != "" && slices.ContainsFunc(nodes, func(other *checkedNode) bool {
+		return other.node.Name == p.node.Name && other.isRunning()
+	})
+}

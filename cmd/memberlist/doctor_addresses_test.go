@@ -1,0 +1,104 @@
+package main
+
+// This file tests what doctor reports about a name that appears at several addresses.
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// restartAdvertising restarts a node at its address before its peers have missed it. The new process
+// advertises addr, and has not joined yet.
+func (n *testNetwork) restartAdvertising(m *memberlist.Memberlist, addr string, changes ...func(*memberlist.Config)) *memberlist.Memberlist {
+	self := m.LocalNode()
+	require.NoError(n.t, m.Shutdown())
+	transport, err := n.NewTransportAt(self.Name, mockAddr(self.Address()))
+	require.NoError(n.t, err)
+	cfg := memberlist.DefaultLocalConfig()
+	cfg.Transport = &endpoint{MockTransport: transport}
+	return createNode(n.t, self.Name, cfg, append(changes, advertising(addr)))
+}
+
+func TestDoctorNamesAddressToAdvertise(t *testing.T) {
+	for name, test := range map[string]struct{ ip, advertised, want string }{
+		"port":    {"192.0.2.1", "192.0.2.1:7946", "Config.AdvertisePort to 3"},
+		"address": {"192.0.2.1", "198.51.100.1:7946", "Config.AdvertiseAddr to 192.0.2.1 and Config.AdvertisePort to 3"},
+		"IPv6":    {"2001:db8::1", "198.51.100.1:7946", "Config.AdvertiseAddr to 2001:db8::1 and Config.AdvertisePort to 3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				nodes := n.startCluster([]string{"a", "b", "x"}, atIP(test.ip))
+				peer, own := nodes[0].LocalNode().Address(), nodes[2].LocalNode().Address()
+				time.Sleep(10 * time.Second)
+				join(t, n.restartAdvertising(nodes[2], test.advertised), nodes[0])
+				time.Sleep(30 * time.Second)
+				for _, call := range []struct{ args, kinds []string }{
+					{[]string{peer}, []string{"name"}},
+					{[]string{peer, own}, []string{"name"}},
+					{[]string{own}, []string{"address", "name"}},
+					{[]string{withPortOf("127.0.0.1", nodes[2])}, []string{"address", "name"}},
+				} {
+					findings := n.runDoctor(call.args...)
+					require.Equal(t, call.kinds, sortedKeys(findings), "%+v", findings)
+					for _, f := range findings {
+						require.Contains(t, f.Text, "x advertises "+test.advertised+" but does not respond there")
+						require.Contains(t, f.Advice, "et "+test.want+" on x")
+					}
+				}
+			})
+		})
+	}
+}
+
+// On its own host, a node also responds at an address that its peers cannot reach.
+func TestDoctorDoesNotCallNodeWithTwoAddressesDuplicate(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		quiet := func(cfg *memberlist.Config) { cfg.PushPullInterval = 0 }
+		nodes := n.startCluster([]string{"a", "x"}, atIP("192.0.2.1"), withoutProbes, quiet)
+		time.Sleep(10 * time.Second)
+		n.Cut("x", "a")
+		other := withPortOf("198.51.100.1", nodes[1])
+		n.restartAdvertising(nodes[1], other)
+		f := n.runDoctor(nodes[0].LocalNode().Address(), other)["name"]
+		require.Contains(t, f.Text, "One node responds at both")
+		require.Regexp(t, "^If it has moved.* set Config.AdvertiseAddr to 192.0.2.1 ", f.Advice)
+	})
+}
+
+func TestDoctorNamesOnlySettingsThatAreNeeded(t *testing.T) {
+	for _, test := range []struct{ advertised, actual, want string }{
+		{"10.0.0.1:7946", "10.0.0.2:7946", "Config.AdvertiseAddr to 10.0.0.2"},
+		{"10.0.0.1:7946", "10.0.0.1:7100", "Config.AdvertisePort to 7100"},
+		{"10.0.0.1:7100", "10.0.0.1:7946", "Config.AdvertisePort to 7946"},
+		{"10.0.0.1:7100", "10.0.0.2:7100", "Config.AdvertiseAddr to 10.0.0.2 and Config.AdvertisePort to 7100"},
+		{"10.0.0.1:7946", "127.0.0.1:7946", "Config.AdvertiseAddr to a reachable address"},
+	} {
+		x := &checkedNode{nodeInfo: nodeInfo{Name: "x", Addr: test.advertised}, noAck: true, err: memberlist.ErrTimeout, actualAddr: test.actual}
+		f, _ := x.unreachable([]*checkedNode{x})
+		require.Contains(t, f.Advice, "Set "+test.want+" on x")
+	}
+}
+
+func TestDoctorDoesNotBlameAdvertisedAddressOfHealthyNode(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "x"}, atIP("192.0.2.1"), withoutProbes)
+		peer := nodes[0].LocalNode().Address()
+		require.Empty(t, n.runDoctor(n.streamsOnly(mockAddr(peer))), "a tunnel")
+		require.Empty(t, n.runDoctor(mockAddr(peer)), "a forwarded port")
+
+		second := n.startNode("x", atIP("192.0.2.2")).LocalNode().Address()
+		findings := n.runDoctor(peer, second)
+		require.Contains(t, findings["name"].Text, "Two nodes are named x")
+		require.NotContains(t, fmt.Sprint(findings), "Advertise")
+
+		require.NoError(t, nodes[1].Shutdown())
+		findings = n.runDoctor(peer, second)
+		require.Contains(t, findings["name"].Advice, "If it has moved")
+		require.NotContains(t, fmt.Sprint(findings), "Advertise")
+	})
+}
