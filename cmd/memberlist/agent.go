@@ -19,6 +19,9 @@ import (
 
 func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	c.nodeFlags()
+	c.flags.Lookup("key-file").Usage = "`file` or pipe, such as /dev/stdin, with one key per line; the first is the primary key"
+	c.flags.Lookup("timeout").Usage = "this `duration` is ignored, because the agent uses the timeouts of DefaultLANConfig"
+	c.flags.Lookup("tls-name").Usage = "`name` to verify in the nodes' certificates (default: the node's name)"
 	host, _ := os.Hostname()
 	name := c.flags.String("name", host, "node `name`, which must be unique in the cluster")
 	bind := c.flags.String("bind", "0.0.0.0:7946", "`address` to listen on; port 0 picks a free port")

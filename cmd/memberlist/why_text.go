@@ -36,7 +36,7 @@ const (
 	networkAdvice = "Check the network interface, switch port, routes and firewall of {its host|their hosts}, " +
 		"and {its log|their logs} for errors in sending."
 	udpAdvice = "Check that the firewalls along the path allow UDP on the memberlist port. " +
-		"If they do, check the nodes' logs for errors in sending, and the path's MTU. " + lossAdvice
+		"If they do, check the nodes' logs for errors in sending, the addresses that they advertise, and the path's MTU. " + lossAdvice
 	tcpAdvice = "Check that the firewalls along the path allow TCP on the memberlist port. If they do, read the error in the " +
 		"logs of the connecting nodes, and look for a lack of file descriptors or an MTU black hole. " + lossAdvice
 	lossAdvice = "Otherwise suspect packet loss or an overloaded host."
