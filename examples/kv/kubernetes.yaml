@@ -58,7 +58,7 @@ spec:
             - -http=:8080
             - -network=lan
             - -seeds=kv:7946
-            - -peers=/var/lib/kv/peers
+            - -peers=/var/lib/kv/peers # not in a Deployment
             - -members=2
             - -keys=/etc/kv/keys/keys
           ports:

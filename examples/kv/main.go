@@ -18,9 +18,9 @@
 // JSON. It leaves the cluster when it is interrupted. The data survives as long as at least one
 // node is running.
 //
-// With -seeds and -peers, a node discovers its peers automatically, even after a restart. With
-// -tls, the nodes use TLS. The certificates and the keys in -keys can be replaced while the node
-// runs.
+// With -seeds and -peers, a node discovers its peers automatically, even after a restart. Omit
+// -peers if dead nodes never return, as in a Kubernetes Deployment. With -tls, the nodes use TLS.
+// The certificates and the keys in -keys can be replaced while the node runs.
 //
 // docs/deployment.md shows how to run the store on Kubernetes.
 package main
