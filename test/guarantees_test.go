@@ -1,7 +1,7 @@
 package test
 
 // This file measures the typical times that docs/reference/guarantees.md gives for the LAN preset,
-// and that docs/configuration.md gives for an isolated node. With -v, the tests log them. -thorough
+// and that docs/reference/costs.md gives for an isolated node. With -v, the tests log them. -thorough
 // adds runs and larger clusters.
 
 import (

@@ -42,7 +42,7 @@ func main() {
 	gossip := flag.String("gossip", "127.0.0.1:7946", "address for the other nodes, UDP and TCP")
 	web := flag.String("http", "127.0.0.1:8080", "address for clients and the other nodes")
 	join := flag.String("join", "", "addresses of other nodes, separated by commas")
-	minMembers := flag.Int("members", 1, "minimum number of members to serve requests; with a majority, at most one side of a partition serves")
+	minMembers := flag.Int("members", 1, "minimum number of members to serve requests; with a majority, the minority stops serving once it detects a partition")
 	flag.Parse()
 
 	host, port, err := net.SplitHostPort(*gossip)
