@@ -1,8 +1,8 @@
 package test
 
 // This file measures the typical times that docs/reference/guarantees.md gives for the LAN preset,
-// and that docs/reference/costs.md gives for an isolated node. With -v, the tests log them. -thorough
-// adds runs and larger clusters.
+// and that docs/reference/costs.md gives for an isolated node. With -v, the tests log them.
+// -thorough adds runs and larger clusters.
 
 import (
 	"slices"
