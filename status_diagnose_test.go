@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -41,6 +42,103 @@ func TestStatusVerdictNamesLostMembers(t *testing.T) {
 		}
 		require.Contains(t, reasonAfter(4, 5), "web-4 and web-5 have been declared dead.")
 		require.Contains(t, reasonAfter(1, 2, 3, 6), "web-1, web-2, web-3, web-4, web-5 and 1 other have been declared dead.")
+	})
+}
+
+// The verdict on recent deaths is the same with reconnecting off, as under Serf.
+func TestStatusVerdictOnDeadMembers(t *testing.T) {
+	for name, test := range map[string]struct {
+		numCrashed, numLeft int // of four nodes
+		verdict, reason     string
+	}{
+		"one":           {1, 0, "warning: Members lost", "n2 has been declared dead."},
+		"half":          {2, 0, "bad: Members lost", "n2 and n3 have been declared dead."},
+		"all":           {3, 0, "bad: Alone", "n2, n3 and n4 have been declared dead."},
+		"the rest left": {1, 2, "warning: Alone", "n2 has been declared dead."},
+	} {
+		for _, reconnectInterval := range []time.Duration{30 * time.Second, 0} {
+			t.Run(fmt.Sprint(name, "/", reconnectInterval), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					nodes := newTestCluster(t).grow(4, func(cfg *Config) {
+						cfg.ReconnectInterval = reconnectInterval
+						cfg.GossipToTheDeadTime = 5 * time.Minute // outlasts the report of an isolation
+					})
+					for _, m := range nodes[len(nodes)-test.numLeft:] {
+						require.NoError(t, m.Leave(time.Minute))
+					}
+					for _, m := range nodes[1 : 1+test.numCrashed] {
+						require.NoError(t, m.Shutdown())
+					}
+					time.Sleep(2 * time.Minute)
+					report := statusJSON(t, nodes[0].StatusHandler(StatusOptions{}), "")
+					require.Equal(t, test.verdict, report.Verdict.Level+": "+report.Verdict.Text)
+					require.Contains(t, report.Verdict.Reasons, test.reason)
+					requireLen(t, report.Commands, 1)
+					require.Contains(t, report.Commands[0].Command, "memberlist why")
+				})
+			})
+		}
+	}
+}
+
+// startWithRejectedMember starts a TLS cluster with reconnecting off, in which x then gets a
+// certificate from another CA. It returns another node.
+func startWithRejectedMember(t *testing.T) *Memberlist {
+	n := newTLSNet(t)
+	c := newTestCluster(t)
+	var nodes []*Memberlist
+	var configs [3]atomic.Pointer[tls.Config]
+	for i, name := range []string{"a", "b", "x"} {
+		cfg := mockLocalConfig(&n.MockNetwork, name)
+		cfg.ReconnectInterval = 0
+		cfg.Transport = n.open(name, verifyingNodeNames, func(c *TLSTransportConfig) {
+			configs[i].Store(c.TLS)
+			c.GetTLS = func() (*tls.Config, error) { return configs[i].Load(), nil }
+		})
+		nodes = append(nodes, c.start(cfg))
+	}
+	joinNode(t, nodes[1], nodes[0])
+	joinNode(t, nodes[2], nodes[0])
+	time.Sleep(10 * time.Second)
+	configs[2].Store(newTestCA(t).config("x"))
+	return nodes[0]
+}
+
+func TestStatusBlamesCertificateForDeathWithReconnectingOff(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		a := startWithRejectedMember(t)
+		waitUntil(t, time.Minute, "death", func() bool { return seesState(a, "x", StateDead) })
+		require.Equal(t, "Certificate is rejected", verdictOf(t, a.StatusHandler(StatusOptions{})).Text)
+	})
+}
+
+// The page lists only a few failed seeds, which must include the seed that explains the headline.
+func TestStatusListsRejectingSeedBeforeUnresponsiveSeeds(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		seed := c.addNode("seed", func(cfg *Config) { cfg.Label = "other" }).LocalNode().Address()
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.Seeds = []string{seed}
+			for i := range 6 {
+				cfg.Seeds = append(cfg.Seeds, fmt.Sprintf("127.0.0.10:%d", 9000+i)) // sorted before seed
+			}
+		})
+		time.Sleep(20 * time.Second)
+		verdict := verdictOf(t, m.StatusHandler(StatusOptions{}))
+		require.Equal(t, "Labels differ", verdict.Text)
+		require.Contains(t, verdict.Reasons[1], "Failed to join "+seed+": ")
+		require.Contains(t, verdict.Reasons, "Failed to join 2 more seeds.")
+	})
+}
+
+// A rejected certificate need not be the cause of failing probes, so the page reports both.
+func TestStatusReportsFailingProbesDespiteRejectedCertificate(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		m := startWithRejectedMember(t)
+		page := m.StatusHandler(StatusOptions{})
+		waitUntil(t, time.Minute, "rejection", func() bool { return len(reportOf(t, page, "").rejections) > 0 })
+		m.engine.step(func(c *core, _ instant) { c.health.adjustScore(m.config.AwarenessMaxMultiplier) })
+		require.Regexp(t, "^{bad Certificate is rejected .*probes are timing out", fmt.Sprint(verdictOf(t, page)))
 	})
 }
 

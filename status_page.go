@@ -25,15 +25,16 @@ type StatusOptions struct {
 	// Title is the heading of the page. Default: "memberlist".
 	Title string
 
-	// Meta formats a node's metadata for display, such as "zone=a version=1.4". It is called on the
-	// request's goroutine for each node on the page, and must accept arbitrary bytes, because
-	// metadata comes from other nodes. A panic is recovered and displayed. If Meta is nil,
+	// Meta formats nonempty metadata for display, such as "zone=a version=1.4". It is called on the
+	// request's goroutine for each node that is shown or searched, and must accept arbitrary bytes,
+	// because metadata comes from other nodes. A panic is recovered and displayed. If Meta is nil,
 	// printable metadata is shown as text and any other metadata in hexadecimal.
 	Meta func(meta []byte) string
 
 	// TLSCertFile, TLSKeyFile and TLSCAFile are the paths that the page puts into the commands it
 	// suggests for a TLS cluster, typically the arguments of [TLSFiles]. The handler does not read
-	// the files. For an empty path, the commands refer to an environment variable instead.
+	// the files. If a path is empty or does not name a regular file, the commands refer to an
+	// environment variable instead.
 	TLSCertFile, TLSKeyFile, TLSCAFile string
 }
 
