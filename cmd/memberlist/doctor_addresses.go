@@ -21,7 +21,10 @@ func (e *examination) examineOtherAddrs(ctx context.Context, nodes []*checkedNod
 		checks := checksOf(p.Name, nodes)
 		for _, addr := range sortedKeys(countListsByAddr(p.Name, nodes)) {
 			if !slices.ContainsFunc(checks, func(other *checkedNode) bool { return other.Addr == addr }) {
-				p.atOtherAddrs = append(p.atOtherAddrs, &checkedNode{nodeInfo: nodeInfo{Name: p.Name, Addr: addr}, node: p.node})
+				p.atOtherAddrs = append(p.atOtherAddrs, &checkedNode{
+					nodeInfo: nodeInfo{Name: p.Name, Addr: addr}, node: p.node,
+					mayBeElsewhere: isLocalAddr(addr) && !p.isLocal(),
+				})
 			}
 		}
 		added = append(added, p.atOtherAddrs...)
@@ -94,7 +97,7 @@ func (p *checkedNode) nameConflicts(nodes []*checkedNode) []finding {
 	case duplicate >= 0:
 		text, advice = describeDuplicate(p.Name, running[0].Addr, running[duplicate].Addr, numLists)
 	case unadvertised >= 0:
-		text, advice = running[unadvertised].describeUnadvertised(running, nodes)
+		text, advice = running[unadvertised].describeUnadvertised(running)
 	case len(running) == 1:
 		text += " It responds only at " + running[0].Addr + "."
 	}
@@ -115,9 +118,9 @@ func describeDuplicate(name, first, second string, numLists map[string]int) (tex
 
 // describeUnadvertised words the finding for a member that responds at p.Addr, where its peers list
 // it, but advertises another address. running holds all checks to which the member responded.
-func (p *checkedNode) describeUnadvertised(running, nodes []*checkedNode) (text, advice string) {
+func (p *checkedNode) describeUnadvertised(running []*checkedNode) (text, advice string) {
 	advertised := p.advertisedAddr()
-	settings := advertiseSettings(advertised, p.Addr, nodes) + " on " + p.Name
+	settings := advertiseSettings(advertised, p.Addr) + " on " + p.Name
 	if slices.ContainsFunc(running, func(other *checkedNode) bool { return other.Addr == advertised }) {
 		// This host, which may be the member's own, can have a route that the peers lack.
 		return fmt.Sprintf("%s advertises %s, but other members list it at %s. One node responds at both addresses from here.", p.Name, advertised, p.Addr),
@@ -127,19 +130,29 @@ func (p *checkedNode) describeUnadvertised(running, nodes []*checkedNode) (text,
 		"Set " + settings + ". The members ignore its updates while they cannot reach the advertised address."
 }
 
+// unadvertisedAdvice returns the advice for a member that responds only at p.actualAddr. That address
+// may be a tunnel, unless a peer lists the member there.
+func (p *checkedNode) unadvertisedAdvice(nodes []*checkedNode) string {
+	switch {
+	case countListsByAddr(p.Name, nodes)[p.actualAddr] > 0:
+		return "Set " + advertiseSettings(p.Addr, p.actualAddr) + " on " + p.Name + ", because other members list it there."
+	case p.isLocal():
+		return localAddressAdvice(p.Name)
+	}
+	return "Set Config.AdvertiseAddr on " + p.Name + " if the other members cannot reach the advertised address either. " +
+		"Use the address at which it is running, unless that is a tunnel, and set Config.AdvertisePort to its port. " +
+		"If the members can reach it, check the path from this host for a firewall and for packet loss."
+}
+
 // advertiseSettings returns the settings, with their values, that make a node advertise actual
 // instead of advertised. AdvertiseAddr puts AdvertisePort into effect, so a port other than the
 // default has to be set even if it does not change.
-func advertiseSettings(advertised, actual string, nodes []*checkedNode) string {
+func advertiseSettings(advertised, actual string) string {
 	oldHost, oldPort, _ := net.SplitHostPort(advertised)
 	host, port, _ := net.SplitHostPort(actual)
 	portSetting := "Config.AdvertisePort to " + port
 	if host == oldHost {
 		return portSetting
-	}
-	hasLocalMember := slices.ContainsFunc(nodes, func(p *checkedNode) bool { return p.list != nil && p.isLocal() })
-	if isLocalAddr(actual) && !hasLocalMember {
-		host = "a reachable address"
 	}
 	addrSetting := "Config.AdvertiseAddr to " + host
 	if port == oldPort && port == defaultPort {

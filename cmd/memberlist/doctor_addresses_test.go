@@ -76,12 +76,40 @@ func TestDoctorNamesOnlySettingsThatAreNeeded(t *testing.T) {
 		{"10.0.0.1:7946", "10.0.0.1:7100", "Config.AdvertisePort to 7100"},
 		{"10.0.0.1:7100", "10.0.0.1:7946", "Config.AdvertisePort to 7946"},
 		{"10.0.0.1:7100", "10.0.0.2:7100", "Config.AdvertiseAddr to 10.0.0.2 and Config.AdvertisePort to 7100"},
-		{"10.0.0.1:7946", "127.0.0.1:7946", "Config.AdvertiseAddr to a reachable address"},
 	} {
-		x := &checkedNode{nodeInfo: nodeInfo{Name: "x", Addr: test.advertised}, noAck: true, err: memberlist.ErrTimeout, actualAddr: test.actual}
-		f, _ := x.unreachable([]*checkedNode{x})
-		require.Contains(t, f.Advice, "Set "+test.want+" on x")
+		require.Equal(t, test.want, advertiseSettings(test.advertised, test.actual))
 	}
+}
+
+// Only the command reaches x at the given address, so that address may be a tunnel.
+func TestDoctorDoesNotAdviseAddressThatNoMemberLists(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		n.startNode("x", advertising("198.51.100.1:7946"))
+		f := n.runDoctor("203.0.113.9:1")["address"]
+		require.Contains(t, f.Text, "it is running at 203.0.113.9:1")
+		require.Contains(t, f.Advice, "tunnel")
+		require.NotContains(t, f.Advice, "203.0.113.9")
+	})
+}
+
+// The former address of x is a loopback address, which on this host leads to a.
+func TestDoctorDoesNotCallNodeThatMovedFromLoopbackDuplicate(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		quiet := func(cfg *memberlist.Config) { cfg.PushPullInterval = 0 }
+		peers := n.startCluster([]string{"a", "b"}, atIP("192.0.2.1"), withoutProbes, quiet)
+		// Only a learns of the former address, and only b of the new one.
+		for _, link := range [][2]string{{"a", "b"}, {"b", "x"}, {"a", "moved"}} {
+			n.Cut(link[0], link[1])
+			n.Cut(link[1], link[0])
+		}
+		x := n.startNode("x", advertising(withPortOf("127.0.0.1", peers[0])), withoutProbes, quiet)
+		join(t, x, peers[0])
+		time.Sleep(time.Second)
+		require.NoError(t, x.Shutdown())
+		x = n.startNode("moved", atIP("192.0.2.2"), withoutProbes, quiet, func(cfg *memberlist.Config) { cfg.Name = "x" })
+		join(t, x, peers[1])
+		require.Contains(t, n.runDoctor(x.LocalNode().Address())["name"].Advice, "If it has moved")
+	})
 }
 
 func TestDoctorDoesNotBlameAdvertisedAddressOfHealthyNode(t *testing.T) {

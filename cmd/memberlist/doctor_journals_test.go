@@ -77,6 +77,7 @@ func TestDoctorReportsEachFaultInJournalsOnce(t *testing.T) {
 			})
 			rejectHost(s, "a", key, "10.0.0.4")
 			rejectHost(s, "x", key, "10.0.0.1")
+			rejectHost(s, "x", key, "10.0.0.7") // a healthy member that is not in the sample
 		}, []string{"accused x", "keys 10.0.0.4"}},
 		"two wrong certificates": {func(s scenario, m members) {
 			m["x"].err = x509.UnknownAuthorityError{}

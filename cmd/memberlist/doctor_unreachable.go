@@ -75,13 +75,8 @@ func (d *nodeDiagnosis) checkAddress(isSilent bool) *finding {
 	respondsAtRoutableAddr := func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }
 	switch {
 	case d.actualAddr != "" && d.list == nil:
-		advice := "Set " + advertiseSettings(d.Addr, d.actualAddr, d.nodes) + " on " + d.Name +
-			" if the other members cannot reach the advertised address either. " +
-			"Otherwise check the path from this host for a firewall and for packet loss."
-		if d.mayBeElsewhere || (d.isLocal() && !isLocalAddr(d.actualAddr)) {
-			advice = localAddressAdvice(d.Name)
-		}
-		return d.report(findingAddress, advertises+" but does not respond there; it is running at "+d.actualAddr+".", advice)
+		return d.report(findingAddress, advertises+" but does not respond there; it is running at "+d.actualAddr+".",
+			d.unadvertisedAdvice(d.nodes))
 	case d.mayBeElsewhere && (d.isShadowed || d.presentsCertOfPeer(d.nodes)):
 		return d.reportRemovable(findingAddress, advertises+", which other hosts cannot reach. On this host, another node responds there.",
 			localAddressAdvice(d.Name))
