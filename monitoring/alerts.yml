@@ -37,11 +37,11 @@ groups:
       - record: instance:memberlist_members:unreplaced
         expr: max_over_time(instance:memberlist_members:balance[10m]) - instance:memberlist_members:balance
 
-      # A node that reconnects reports its lost members itself. If reconnecting is off, as under Serf,
-      # memberlist_lost stays 0, and the smaller of the two estimates above takes its place.
+      # Nodes that reconnect report their lost members themselves. If reconnecting is off, as under
+      # Serf, memberlist_lost stays 0, and the smaller of the two estimates above takes its place.
       - record: instance:memberlist_members:lost
         expr: >-
-          (memberlist_lost and max_over_time(memberlist_lost[10m]) > 0)
+          (memberlist_lost and on (cluster, namespace, job, pool) max_over_time(memberlist_lost[10m]) > 0)
           or (instance:memberlist_members:below_usual < instance:memberlist_members:unreplaced)
           or instance:memberlist_members:unreplaced
 

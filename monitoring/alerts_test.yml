@@ -92,7 +92,7 @@ tests:
               description: >-
                 Either the nodes crashed or the network to them is down. To list them, run: memberlist doctor a
 
-  - name: two of five nodes die and are forgotten
+  - name: two of five nodes die and are forgotten, and b is not scraped in between
     interval: 1m
     input_series:
       - {series: 'memberlist_members{job="web",instance="a:80",state="alive"}', values: '5x15 3x14'}
@@ -100,6 +100,11 @@ tests:
       - {series: 'memberlist_dead_messages_total{job="web",instance="a:80"}', values: '0x15 2x14'}
       - {series: 'memberlist_lost{job="web",instance="a:80"}', values: '0x15 2x2 0x11'}
       - {series: 'memberlist_start_time_seconds{job="web",instance="a:80"}', values: '0.1x30'}
+      - {series: 'memberlist_members{job="web",instance="b:80",state="alive"}', values: '5x15 _x3 3x11'}
+      - {series: 'memberlist_deaths_total{job="web",instance="b:80"}', values: '0x15 _x3 2x11'}
+      - {series: 'memberlist_dead_messages_total{job="web",instance="b:80"}', values: '0x15 _x3 2x11'}
+      - {series: 'memberlist_lost{job="web",instance="b:80"}', values: '0x15 _x3 0x11'}
+      - {series: 'memberlist_start_time_seconds{job="web",instance="b:80"}', values: '0.1x15 _x3 0.1x11'}
     alert_rule_test:
       - {eval_time: 20m, alertname: MemberlistMembersLost, exp_alerts: []}
 
