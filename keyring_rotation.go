@@ -21,7 +21,7 @@ import (
 // It returns when the new key is the only one in the keyring. Do not rely on step 3 to wait for a
 // late node, because in a large cluster two nodes can go for minutes without exchanging a packet.
 // [Memberlist.KeyringStatus] shows which keys are in use. A node that starts during a rotation
-// needs both keys.
+// needs both keys, and must call RotateKey too.
 //
 // If ctx ends first or the node is shut down, RotateKey returns an error, which matches
 // [ErrTimeout] if the deadline passed. It leaves the keyring as it is, which is safe; call

@@ -2,7 +2,7 @@
 
 package memberlist
 
-// This file selects github.com/armon/go-metrics, for applications such as Consul and Serf 0.10.
+// This file selects github.com/armon/go-metrics, for applications such as Serf 0.10.
 // The package go-metrics/compat obeys the same build tag, but cannot be used for this: its default
 // is the opposite, and go-metrics v0.7.0, which Serf v0.11.0 requires, does not contain it.
 

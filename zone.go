@@ -18,9 +18,7 @@ import (
 // Config.GossipNodes, which must therefore be at least 2. All other nodes contact only their own
 // zone. Nodes without a zone contact all nodes, and all nodes contact them.
 //
-// Probes are not affected, so failure detection still covers all nodes. With three zones of 32
-// nodes and 20 broadcasts per second, one sixth of the bytes still cross zones, including probes,
-// and a broadcast takes one eighth longer to reach the last node.
+// Probes are not affected, so failure detection still covers all nodes.
 type ZoneSelection struct {
 	// Name is the name of the local node. Create sets it to Config.Name.
 	Name string
