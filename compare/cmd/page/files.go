@@ -54,7 +54,7 @@ var simulationDirection = direction{
 // The benchmarks are named after the operation whose CPU time they measure.
 var benchmarkDirection = direction{
 	less: regexp.MustCompile("^(`|Receive |Decrypt |Join |Add |Fill |Form |Send and receive |Broadcast queue |" +
-		"User broadcasts |Heap per member|Single node)|: messages lost$"),
+		"Overload |User broadcasts |Heap per member|Single node)|: messages lost$"),
 	more: regexp.MustCompile(`per second$`),
 }
 
