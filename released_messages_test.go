@@ -1,9 +1,8 @@
 package memberlist
 
 // This file replays the handover and reconciliation messages that two nodes of 00e29814, named
-// "initiator" and "responder", exchanged without compression or encryption. Nodes of c86596fa,
-// e6e92339, e705e3da, 070c3a03, beaa148f, af54ca70, a9868d91, 941e4259 and 4287a504 exchange the
-// same messages.
+// "initiator" and "responder", exchanged without compression or encryption. Later releases
+// exchange the same messages.
 
 import (
 	"bytes"

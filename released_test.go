@@ -2,7 +2,8 @@ package memberlist
 
 // This file checks compatibility with released versions, using the files and the lists of fields,
 // metrics and log lines in testdata/released. A release does not need a list if the list of a later
-// release includes all of its lines.
+// release includes all of its lines. There is one sample per version of a file format, and a
+// further one only if its content covers something else.
 
 import (
 	"context"
@@ -81,7 +82,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "4287a504/status-fields", found)
+		requireReleased(t, "0e430a7e/status-fields", found)
 	})
 }
 
@@ -101,7 +102,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "4287a504/metrics", found)
+		requireReleased(t, "0e430a7e/metrics", found)
 	})
 }
 
@@ -120,7 +121,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "4287a504/log-lines", found)
+	requireReleased(t, "0e430a7e/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
@@ -136,18 +137,7 @@ func copyReleased(t *testing.T, sample, path string) {
 func TestReleasedPeersFileIsRead(t *testing.T) {
 	for version, extra := range map[string]map[string]string{
 		"8fe12fc":  nil,
-		"38488e6":  {"127.0.0.1:1": "writer"}, // the file also lists the node that wrote it
-		"bb37cbd":  {"127.0.0.1:1": "writer"},
-		"00e29814": {"127.0.0.1:1": "writer"},
-		"c86596fa": {"127.0.0.1:1": "writer"},
-		"e6e92339": {"127.0.0.1:1": "writer"},
-		"e705e3da": {"127.0.0.1:1": "writer"},
-		"070c3a03": {"127.0.0.1:1": "writer"},
-		"beaa148f": {"127.0.0.1:1": "writer"},
-		"af54ca70": {"127.0.0.1:1": "writer"},
-		"a9868d91": {"127.0.0.1:1": "writer"},
-		"941e4259": {"127.0.0.1:1": "writer"},
-		"4287a504": {"127.0.0.1:1": "writer"},
+		"0e430a7e": {"127.0.0.1:1": "writer"}, // the file also lists the node that wrote it
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
@@ -182,19 +172,9 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 // test compares entries, because an unreadable journal loads as an empty one.
 func TestReleasedJournalFileIsRead(t *testing.T) {
 	for sample, name := range map[string]string{
-		"38488e6/peers.journal":  "web1",
-		"38488e6/paused.journal": "web4",
-		"bb37cbd/peers.journal":  "writer",
-		"00e29814/peers.journal": "writer",
-		"c86596fa/peers.journal": "writer",
-		"e6e92339/peers.journal": "writer",
-		"e705e3da/peers.journal": "writer",
-		"070c3a03/peers.journal": "writer",
-		"beaa148f/peers.journal": "writer",
-		"af54ca70/peers.journal": "writer",
-		"a9868d91/peers.journal": "writer",
-		"941e4259/peers.journal": "writer",
-		"4287a504/peers.journal": "writer",
+		"38488e6/peers.journal":  "web1",   // suspicions, deaths and leaves
+		"38488e6/paused.journal": "web4",   // a stall and a refutation
+		"0e430a7e/peers.journal": "writer", // a restart, and names that are not plain text
 	} {
 		t.Run(sample, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "peers")
@@ -203,7 +183,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			require.NoError(t, err)
 			inBubble(t, func(t *testing.T) {
 				// The restart is later than the time at which the file was written.
-				restartAt := time.Date(2027, 1, 1, 22, 0, 0, 0, time.UTC)
+				restartAt := time.Date(2027, 1, 2, 4, 0, 0, 0, time.UTC)
 				time.Sleep(time.Until(restartAt))
 				c := newTestCluster(t)
 				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })

@@ -13,19 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The states and messages of every released version must decode completely.
+// The state and the messages of format 1, which every released version writes, decode completely.
 func TestReleasedFormatsAreRead(t *testing.T) {
-	for _, version := range []string{
-		"8fe12fc", "38488e6", "bb37cbd", "00e29814", "c86596fa", "e6e92339", "e705e3da", "070c3a03", "beaa148f",
-		"af54ca70", "a9868d91", "941e4259", "4287a504",
-	} {
-		t.Run(version, func(t *testing.T) { checkReleasedFormats(t, version) })
-	}
-}
-
-func checkReleasedFormats(t *testing.T, version string) {
 	read := func(name string) []byte {
-		content, err := os.ReadFile(filepath.Join("testdata", "released", version, name))
+		content, err := os.ReadFile(filepath.Join("testdata", "released", "8fe12fc", name))
 		require.NoError(t, err)
 		return content
 	}

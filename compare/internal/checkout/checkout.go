@@ -13,7 +13,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "4287a504be54106b5fdc4176b9c873810a7143a2"
+const LatestRelease = "0e430a7ebf7ad0fe9987778025ba7f11627f9d18"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"
