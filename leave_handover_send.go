@@ -32,7 +32,6 @@ const (
 var (
 	errHandoverDeclined = errors.New("the member declined the handover")
 	errHandoverUnwanted = errors.New("the member does not take user data")
-	errOtherCluster     = errors.New("the former member may belong to another cluster now")
 	errStillGone        = errors.New("the former member has not come back")
 	errIneligible       = errors.New("the former member is running, but cannot be given the data")
 	errNoReceipt        = errors.New("the member did not accept the handover request")
@@ -225,7 +224,7 @@ func (t *transfer) attemptFormerMember(ctx context.Context) error {
 		return errIneligible
 	}
 	t.reportAcked(ctx, transferStreaming, 0)
-	sameCluster, err := t.service.streams.verifyCluster(ctx, t.node, coreQueries.mayHandOverTo)
+	sameCluster, err := t.service.streams.verifyFormerMember(ctx, t.node)
 	if err != nil {
 		return err
 	}

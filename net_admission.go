@@ -3,7 +3,7 @@ package memberlist
 // This file decides which membership information from peers may take effect. A message must be
 // within the size limits, the node's protocol versions must be compatible with the local node's,
 // and its address must be in an allowed network. The AliveDelegate and, in a join, the
-// MergeDelegate can then reject the node.
+// MergeDelegate can then reject the node. reconnect_exchange.go applies both to a lost node.
 //
 // The check functions are pure rules. The admit methods apply those rules and call the delegates,
 // so they run without the engine's lock, and on a packet reader only if there is no AliveDelegate.

@@ -798,7 +798,7 @@ func TestLabelIdentifiesClusterOnReconnect(t *testing.T) {
 			a, b := c.addNode("a", labeled), c.addNode("b", labeled)
 			joinNode(t, c.addNode("a2", labeled), a)
 			joinNode(t, c.addNode("b2", labeled), b)
-			a.streams.verifyAndPushPull(b.LocalNode())
+			a.streams.reconnect(streamTask{node: b.LocalNode()})
 			time.Sleep(10 * time.Second)
 			require.Equal(t, label != "", allSeeAllAlive(c.nodes))
 		})

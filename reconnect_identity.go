@@ -50,6 +50,13 @@ func (rc *reconnector) mayHandOverTo(now instant, n *Node, states []pushNodeStat
 	return rc.inSameCluster(now, n, states)
 }
 
+// listsLocalNode reports whether a peer's states include the local node, as a member or as gone.
+func (rc *reconnector) listsLocalNode(now instant, states []pushNodeState) bool {
+	return slices.ContainsFunc(states, func(s pushNodeState) bool {
+		return s.Name.equals(rc.cfg.Name) && rc.isSharedNode(now, &s)
+	})
+}
+
 // isSharedNode reports whether a peer's entry describes a node that the local node knows by name and
 // address, either as a member or from a tombstone.
 //

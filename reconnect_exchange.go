@@ -1,0 +1,129 @@
+package memberlist
+
+// This file runs the streams of reconnecting, for which reconnect.go chooses the time and the peer.
+// A lost node that has acked passes through three steps: verify that it still belongs to the cluster,
+// let the delegates admit it if it may be a new process, and exchange state with it.
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+)
+
+// reconnect brings back a lost node that has acked. It does not send any record or user state before
+// the last step, because a node that receives records adds them as members.
+func (sm *streamManager) reconnect(t streamTask) {
+	ctx := sm.lifecycle.ctx
+	n := t.node
+
+	candidate, err := sm.verifyLostNode(ctx, n)
+	if errors.Is(err, errOtherCluster) {
+		sm.log.write(lostNodeInOtherCluster, n.Name, n.Address())
+		return
+	}
+	if err != nil {
+		sm.reportFailure(slog.LevelDebug, n, err)
+		return
+	}
+
+	if candidate != nil {
+		if err := sm.admitCandidate(ctx, candidate); err != nil {
+			sm.reportRejection(n, err)
+			return
+		}
+	}
+
+	sm.runPushPull(n, slog.LevelDebug, pushPullOptions{})
+}
+
+var (
+	errOtherCluster  = errors.New("the former member may belong to another cluster now")
+	errSelfNotListed = errors.New("the peer does not list itself")
+)
+
+// verifyLostNode returns errOtherCluster if the name and address of n have passed to another cluster.
+// Otherwise it returns what the delegates have to judge. That is nil if the application has no such
+// delegate, or if n lists the local node and so has already been in its cluster.
+func (sm *streamManager) verifyLostNode(ctx context.Context, n *Node) (candidate *rejoinCandidate, err error) {
+	hasDelegate := sm.config.effectiveMerge() != nil || sm.config.effectiveAlive() != nil
+	if sm.config.enforcesLabel() && !hasDelegate {
+		return nil, nil
+	}
+	fetchErr := sm.fetchRemoteState(ctx, n.FullAddress(), sm.config.TCPTimeout, nil, func(remote []pushNodeState) {
+		var inSameCluster, listsLocalNode bool
+		sm.engine.read(func(q coreQueries, now instant) {
+			inSameCluster = sm.config.enforcesLabel() || q.inSameCluster(now, n, remote)
+			listsLocalNode = q.listsLocalNode(now, remote)
+		})
+		switch {
+		case !inSameCluster:
+			err = errOtherCluster
+		case hasDelegate && !listsLocalNode:
+			candidate, err = sm.newRejoinCandidate(n.Name, remote)
+		}
+	})
+	if fetchErr != nil {
+		return nil, fetchErr
+	}
+	return candidate, err
+}
+
+// rejoinCandidate is a lost node that may be a new process, so that reconnecting to it amounts to a
+// join. It holds copies, so a slow delegate does not keep a stream open.
+type rejoinCandidate struct {
+	self  alive   // the node's entry for itself, for the AliveDelegate
+	peers []*Node // the node's member list, for the MergeDelegate
+}
+
+// newRejoinCandidate describes the named node, whose remote state is remote. As in a join, the
+// delegates only get to see entries that have passed the checks of size and version.
+func (sm *streamManager) newRejoinCandidate(name string, remote []pushNodeState) (*rejoinCandidate, error) {
+	// Unlike the list of a join, a fetched list repeats each name in conflict; see appendConflicts.
+	isListed := make(map[string]bool, len(remote))
+	remote = deleteWhere(remote, func(s *pushNodeState) bool {
+		if isRepeated, _ := lookupBorrowed(isListed, s.Name); isRepeated || s.checkBounds() != nil {
+			return true
+		}
+		isListed[s.Name.clone()] = true
+		return false
+	})
+	var local []nodeRecord
+	sm.engine.read(func(q coreQueries, now instant) { local = q.appendRecords(now, nil) })
+	if err := checkCompatible(remote, local); err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(remote, func(s pushNodeState) bool { return s.Name.equals(name) })
+	if i < 0 {
+		return nil, errSelfNotListed
+	}
+	s := &remote[i]
+	self := alive{
+		Incarnation: s.Incarnation, Node: borrow(name), Addr: slices.Clone(s.Addr), Port: s.Port,
+		Meta: slices.Clone(s.Meta), Vsn: slices.Clone(s.Vsn),
+	}
+	return &rejoinCandidate{self: self, peers: sm.nodesForMergeDelegate(remote)}, nil
+}
+
+// admitCandidate returns an error if the MergeDelegate rejects the candidate's member list, or the
+// AliveDelegate rejects the candidate itself.
+func (sm *streamManager) admitCandidate(ctx context.Context, c *rejoinCandidate) error {
+	if err := sm.lifecycle.abortReason(ctx); err != nil {
+		return err
+	}
+	if merge := sm.config.effectiveMerge(); merge != nil {
+		if err := merge.NotifyMerge(c.peers); err != nil {
+			return &RejectedError{Reason: err}
+		}
+	}
+	return sm.admitPeer(ctx, &c.self)
+}
+
+// reportRejection logs why the lost node n was not admitted, and informs the core. It does not use
+// reportFailure, which would take a delegate's own network error for a failure to reach n.
+func (sm *streamManager) reportRejection(n *Node, err error) {
+	if !sm.lifecycle.isShutdown() {
+		sm.engine.reportStream(lostNodeRejected{node: n})
+		sm.log.writeAt(slog.LevelWarn, pushPullFailed, n.Name, err, n.Address())
+	}
+}

@@ -1,0 +1,207 @@
+package test
+
+// This file tests how the MergeDelegate and the AliveDelegate take part in reconnecting.
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// schemaApp is an application that publishes the version of its schema as its metadata and as its
+// user state. Several nodes can share one.
+type schemaApp struct {
+	metaDelegate
+	numForeignStates atomic.Int32 // user states that arrived with another schema
+}
+
+func newSchemaApp(schema string) *schemaApp {
+	a := new(schemaApp)
+	a.set(schema)
+	return a
+}
+
+func (a *schemaApp) LocalState(bool) []byte { return a.NodeMeta(0) }
+
+func (a *schemaApp) MergeRemoteState(state []byte, _ bool) {
+	if string(state) != string(a.NodeMeta(0)) {
+		a.numForeignStates.Add(1)
+	}
+}
+
+func (a *schemaApp) attach(cfg *memberlist.Config) { cfg.Delegate = a }
+
+func requireSchemaV1(n *memberlist.Node) error {
+	if string(n.Meta) != "v1" {
+		return errors.New("wrong schema")
+	}
+	return nil
+}
+
+// withAliveRule and withMergeRule apply a rule to every node that the respective delegate is given.
+func withAliveRule(rule aliveFunc) option {
+	return func(cfg *memberlist.Config) { cfg.Alive = rule }
+}
+
+func withMergeRule(rule aliveFunc) option {
+	return func(cfg *memberlist.Config) {
+		cfg.Merge = mergeFunc(func(peers []*memberlist.Node) (err error) {
+			for _, n := range peers {
+				err = errors.Join(err, rule(n))
+			}
+			return err
+		})
+	}
+}
+
+var admissionDelegates = map[string]func(aliveFunc) option{"Alive": withAliveRule, "Merge": withMergeRule}
+
+// crashLast stops the last node, and waits until all others have declared it dead.
+func (c *cluster) crashLast() {
+	last := len(c.nodes) - 1
+	time.Sleep(10 * time.Second) // every member has acked by then
+	require.NoError(c.t, c.nodes[last].Shutdown())
+	waitUntil(c.t, time.Minute, "the node is dead", func() bool {
+		return numSeeingState(c.nodes[:last], c.nodes[last].LocalNode().Name, memberlist.StateDead) == last
+	})
+}
+
+func TestReconnectSendsNothingToRejectedProcess(t *testing.T) {
+	t.Parallel()
+	for delegate, withRule := range admissionDelegates {
+		for _, label := range []string{"", "shop"} {
+			// The members gossip to a dead node at first, and later only ping it.
+			for _, downtime := range []time.Duration{0, 2 * time.Minute} {
+				t.Run(fmt.Sprintf("%s,label=%s,down=%v", delegate, label, downtime), func(t *testing.T) {
+					runCluster(t, func(t *testing.T, c *cluster) {
+						checkRejectedProcessStaysOut(t, c, withRule(requireSchemaV1), label, downtime)
+					})
+				})
+			}
+		}
+	}
+}
+
+func checkRejectedProcessStaysOut(t *testing.T, c *cluster, rule option, label string, downtime time.Duration) {
+	var logs logBuffer
+	common := func(cfg *memberlist.Config) {
+		cfg.Label = label
+		cfg.LogOutput = &logs
+	}
+	current := newSchemaApp("v1")
+	nodes := c.grow(3, common, rule, current.attach)
+	c.crashLast()
+	time.Sleep(downtime)
+
+	changed := newSchemaApp("v2")
+	restarted := c.restart(2, common, changed.attach)
+	_, err := restarted.Join(addresses(nodes[0]))
+	require.ErrorIs(t, err, memberlist.ErrRejected)
+	time.Sleep(2 * time.Minute)
+
+	require.Equal(t, []string{"n1", "n2"}, memberNames(nodes[0]))
+	require.Equal(t, []string{"n3"}, memberNames(restarted))
+	require.Zero(t, current.numForeignStates.Load())
+	require.Zero(t, changed.numForeignStates.Load())
+	require.NotEmpty(t, logs.containing("[WARN]", "Push/Pull with n3 failed", "wrong schema"))
+}
+
+// A rejected node does not know any member to which it could announce its new metadata.
+func TestReconnectRetriesRejectedProcess(t *testing.T) {
+	t.Parallel()
+	for delegate, withRule := range admissionDelegates {
+		t.Run(delegate, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var numRejections atomic.Int32
+				nodes := c.grow(2, newSchemaApp("v1").attach, withRule(func(n *memberlist.Node) error {
+					err := requireSchemaV1(n)
+					if err != nil {
+						numRejections.Add(1)
+					}
+					return err
+				}))
+				c.crashLast()
+				app := newSchemaApp("")
+				restarted := c.restart(1, app.attach)
+				const absence = 20 * time.Minute
+				time.Sleep(absence)
+				require.Equal(t, 1, nodes[0].NumMembers())
+				require.Less(t, int(numRejections.Load()), 80, "the attempts become rarer")
+
+				app.set("v1")
+				require.NoError(t, restarted.UpdateNode(time.Second))
+				waitUntil(t, absence/7, "the node is back", func() bool { return allSeeAllAlive(nodes) })
+			})
+		})
+	}
+}
+
+func TestReconnectHealsPartitionWithoutCallingMergeDelegate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numCalls atomic.Int32
+		nodes := c.grow(3, withMergeRule(func(*memberlist.Node) error {
+			numCalls.Add(1)
+			return nil
+		}))
+		c.network.Partition([]string{"n1", "n2"}, []string{"n3"})
+		time.Sleep(2 * time.Minute)
+		require.Equal(t, 1, nodes[2].NumMembers())
+		numCalls.Store(0)
+		c.network.Heal()
+		waitUntil(t, 30*time.Second, "the partition heals", func() bool { return allSeeAllAlive(nodes) })
+		require.Zero(t, numCalls.Load())
+	})
+}
+
+// A delegate may decode the metadata in the layout of its own protocol version.
+func TestReconnectHidesIncompatibleProcessFromDelegates(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numIncompatible, numStatesSent atomic.Int32
+		rule := func(n *memberlist.Node) error {
+			if n.DCur != 0 {
+				numIncompatible.Add(1)
+			}
+			return nil
+		}
+		nodes := c.grow(2, withAliveRule(rule), withMergeRule(rule), func(cfg *memberlist.Config) {
+			cfg.Delegate = &memberlist.Broadcaster{State: func() []byte {
+				numStatesSent.Add(1)
+				return []byte("state")
+			}}
+		})
+		c.crashLast()
+		numStatesSent.Store(0)
+		c.restart(1, func(cfg *memberlist.Config) {
+			cfg.DelegateProtocolMin, cfg.DelegateProtocolVersion, cfg.DelegateProtocolMax = 2, 2, 2
+		})
+		time.Sleep(time.Minute)
+		require.Equal(t, 1, nodes[0].NumMembers())
+		require.Zero(t, numIncompatible.Load())
+		require.Zero(t, numStatesSent.Load())
+	})
+}
+
+func TestReconnectAllowsShutdownFromMergeDelegate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var toStop atomic.Pointer[memberlist.Memberlist]
+		var hasStopped atomic.Bool
+		nodes := c.grow(2, withMergeRule(func(*memberlist.Node) error {
+			if m := toStop.Load(); m != nil {
+				hasStopped.Store(m.Shutdown() == nil)
+			}
+			return nil
+		}))
+		c.crashLast()
+		toStop.Store(nodes[0])
+		restarted := c.restart(1)
+		waitUntil(t, time.Minute, "Shutdown returns", hasStopped.Load)
+		time.Sleep(time.Second)
+		require.Equal(t, 1, restarted.NumMembers())
+	})
+}
