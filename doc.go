@@ -91,6 +91,8 @@
 //   - docs/reference/guarantees.md states what an application can rely on, and under which
 //     conditions.
 //   - docs/reference/protocol.md explains the protocol.
+//   - docs/reference/wire.md specifies the wire format in numbered rules, which comments in the
+//     source cite by codes such as W64.
 //
 // These papers describe SWIM and Lifeguard:
 //

@@ -6,7 +6,7 @@ require (
 	github.com/armon/go-metrics v0.4.1
 	github.com/hashicorp/go-multierror v1.1.1
 	github.com/miekg/dns v1.1.73
-	github.com/sean-/seed v0.0.0-20170313163322-e2103e2c3529
+	github.com/sean-/seed v0.0.0-20170313163322-e2103e2c3529 // kept to match hashicorp/memberlist's go.mod; only TestMain uses it
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sys v0.47.0
 )
