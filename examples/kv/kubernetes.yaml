@@ -42,7 +42,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: kv
-          image: example.com/kv:latest
+          image: example.com/kv:latest # replace this with your own image
           env:
             - name: POD_NAME
               valueFrom:
