@@ -56,7 +56,7 @@
 //   - Distribute data or work over the members: [Memberlist.Views].
 //   - See suspicions, and the reason for each change: [EventReasonDelegate].
 //   - Control which nodes may join: [Config.Label], [Config.CIDRsAllowed], [AliveDelegate] and
-//     [MergeDelegate].
+//     [MergeDelegate]. None of them replaces a key; see docs/security.md.
 //   - Authenticate nodes with certificates: [Config.TLS].
 //   - Reduce traffic between zones: [ZoneSelection].
 //   - Monitor a node: [Memberlist.Metrics] and [Memberlist.StatusHandler].

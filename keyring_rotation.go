@@ -23,6 +23,10 @@ import (
 // [Memberlist.KeyringStatus] shows which keys are in use. A node that starts during a rotation
 // needs both keys, and must call RotateKey too.
 //
+// RotateKey cannot shut out a running node or a leaked key, because any traffic with an old key
+// postpones step 3. Use [Keyring.AddKey], [Keyring.UseKey] and [Keyring.RemoveKey] for that, as
+// docs/security.md describes.
+//
 // If ctx ends first or the node is shut down, RotateKey returns an error, which matches
 // [ErrTimeout] if the deadline passed. It leaves the keyring as it is, which is safe; call
 // RotateKey again to resume. A call with a different key, such as the old key for a rollback,

@@ -79,6 +79,53 @@ func rollOut(t *testing.T, first func(*memberlist.Config), steps []func(*memberl
 	})
 }
 
+// The steps in docs/security.md shut out a node that keeps running with the old key, and the other
+// nodes never remove each other.
+func TestKeyReplacementShutsOutRunningNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var keyrings []*memberlist.Keyring
+		inbox := new(inboxDelegate)
+		nodes, changes := c.growRecorded(4, func(cfg *memberlist.Config) {
+			keyring, err := memberlist.NewKeyring(nil, firstKey)
+			require.NoError(t, err)
+			keyrings = append(keyrings, keyring)
+			cfg.Keyring = keyring
+			cfg.Delegate = inbox
+		})
+		staying, unwanted := nodes[:3], nodes[3]
+		applyStep := func(step func(*memberlist.Keyring, []byte) error, key []byte) {
+			for i := range staying {
+				require.NoError(t, step(keyrings[i], key))
+				time.Sleep(20 * time.Second)
+			}
+		}
+		sendFromUnwanted := func() (delivered []string) {
+			require.NoError(t, unwanted.SendBestEffort(staying[0].LocalNode(), []byte("packet")))
+			require.Error(t, unwanted.SendReliable(staying[0].LocalNode(), []byte("stream")), "it cannot decrypt an ack")
+			synctest.Wait()
+			return inbox.take()
+		}
+
+		applyStep((*memberlist.Keyring).AddKey, secondKey)
+		applyStep((*memberlist.Keyring).UseKey, secondKey)
+		require.ElementsMatch(t, []string{"packet", "stream"}, sendFromUnwanted())
+		applyStep((*memberlist.Keyring).RemoveKey, firstKey)
+		require.Empty(t, sendFromUnwanted())
+
+		waitUntil(t, time.Minute, "n4 is removed", func() bool { return staying[0].NumMembers() == len(staying) })
+		require.NoError(t, staying[0].Forget(t.Context(), "n4"))
+		_, err := unwanted.Join(addresses(staying...))
+		require.Error(t, err)
+		time.Sleep(2 * time.Minute)
+		names := localNodeNames(staying)
+		for i, m := range staying {
+			require.Equal(t, names, memberNames(m))
+			require.Empty(t, m.Lost())
+			require.Zero(t, changes[names[i]].countTransitions(memberlist.StateDead, names...))
+		}
+	})
+}
+
 // Nodes that share both label and key form a cluster and exchange messages, through all layers of
 // the shell. A node that has the key but not the label cannot join.
 func TestEncryptionWithLabelEndToEnd(t *testing.T) {
