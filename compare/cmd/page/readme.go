@@ -1,7 +1,7 @@
 package main
 
-// This file updates the figures in the README: its table, the tally of the real faults, and the
-// number of tests that pass in the applications' suites.
+// This file updates the figures in the README: its table, and the number of tests that pass in the
+// applications' suites.
 
 import (
 	"errors"
@@ -78,15 +78,10 @@ var (
 	tableLines = regexp.MustCompile(`(?m)(^\|.*\n)+`)
 
 	// suitesPhrase matches the README's count of the tests in headlineSuites.
-	suitesPhrase = phrase(`\d+ tests pass with this library and \d+ with`)
+	suitesPhrase = regexp.MustCompile(`(as\s+many\s+tests\s+)\(\d+\)`)
 
 	digits = regexp.MustCompile(`\d+`)
 )
-
-// phrase compiles an expression that matches even if a line break takes the place of a space.
-func phrase(pattern string) *regexp.Regexp {
-	return regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`))
-}
 
 // updateReadme replaces the README's figures with those of the page and of applications.md. The
 // table of headlines is the README's first table.
@@ -101,15 +96,18 @@ func updateReadme(readme, page, applications string) (string, error) {
 	}
 	readme = strings.Replace(readme, oldTable, newTable, 1)
 
-	readme, err = replaceNumbers(readme, tallyPhrase, digits.FindAllString(tallyPhrase.FindString(page), -1))
-	if err != nil {
-		return "", err
-	}
 	ours, reference, err := countPassedTests(headlineSuites, applications)
 	if err != nil {
 		return "", err
 	}
-	return replaceNumbers(readme, suitesPhrase, []string{strconv.Itoa(ours), strconv.Itoa(reference)})
+	if ours != reference {
+		return "", fmt.Errorf("%d tests pass with this library, but %d with v0.7.0: correct the claim about the suites",
+			ours, reference)
+	}
+	if !suitesPhrase.MatchString(readme) {
+		return "", fmt.Errorf("no phrase matches %q", suitesPhrase)
+	}
+	return suitesPhrase.ReplaceAllString(readme, fmt.Sprintf("${1}(%d)", ours)), nil
 }
 
 // renderHeadlines returns the README's table.
@@ -178,18 +176,4 @@ func findCell(tables []table, column string, matches func(label string) bool) (s
 		return "", fmt.Errorf("found %d cells in column %q instead of one", len(found), column)
 	}
 	return found[0], nil
-}
-
-// replaceNumbers replaces the numbers in the first match of a phrase. It keeps the line breaks.
-func replaceNumbers(text string, phrase *regexp.Regexp, numbers []string) (string, error) {
-	old := phrase.FindString(text)
-	if old == "" || len(digits.FindAllString(old, -1)) != len(numbers) {
-		return "", fmt.Errorf("no phrase matches %q and takes the numbers %q", phrase, numbers)
-	}
-	updated := digits.ReplaceAllStringFunc(old, func(string) string {
-		number := numbers[0]
-		numbers = numbers[1:]
-		return number
-	})
-	return strings.Replace(text, old, updated, 1), nil
 }

@@ -18,19 +18,23 @@ func TestReadmeGetsAllFiguresFromTheRecords(t *testing.T) {
 	}
 	page := read("docs/reference/measurements.md")
 	applications := read("compare/applications.md")
-	const outdated = "| Old | 1 |\n|---|\n\nIt did better in 99, about the same in 99\nand worse in 99 of 7, and " +
-		"99999 tests pass with this library and 99999 with v0.7.0.\n\n| Guide | 7 |\n|---|\n"
+	const outdated = "| Old | 1 |\n|---|\n\nThey pass as many\ntests (99999) as with v0.7.0.\n\n| Guide | 7 |\n|---|\n"
 
 	readme, err := updateReadme(outdated, page, applications)
 	require.NoError(t, err)
 	require.Len(t, parseTables(readme)[0].rows, len(headlines))
-	require.NotRegexp(t, `in 99\b|99999`, readme)
-	require.Regexp(t, `\nand worse in \d+ of 7, .* with v0\.7\.0\.\n\n\| Guide \| 7 \|\n`, readme)
+	require.NotContains(t, readme, "99999")
+	require.Regexp(t, `as many\ntests \(\d+\) as with v0\.7\.0\.\n\n\| Guide \| 7 \|\n`, readme)
 
-	for _, part := range []string{"|", "better in", "tests pass"} {
+	for _, part := range []string{"|", "as many"} {
 		_, err := updateReadme(strings.ReplaceAll(outdated, part, ""), page, applications)
 		require.Error(t, err, "a README without %q", part)
 	}
+
+	const oneMoreFailure = "| Application | Passed with this library | Passed with v0.7.0 |\n|---|\n" +
+		"| Serf v1 | 1 | 2 |\n| Alertmanager v1 | 1 | 1 |\n| dskit v1 | 1 | 1 |\n| ckit v1 | 1 | 1 |\n"
+	_, err = updateReadme(outdated, page, oneMoreFailure)
+	require.ErrorContains(t, err, "4 tests pass with this library, but 5")
 }
 
 func TestReadmeTableShowsMediansOfThePage(t *testing.T) {

@@ -19,9 +19,6 @@ const tallyCriterion = "A result is about the same if the times to converge diff
 	"seconds in another run, which can change the tally. One of the wins is the restart at new " +
 	"addresses, which both v0.7.0 clusters reject because they do not set `DeadNodeReclaimTime`."
 
-// tallyPhrase matches the tally, on the page and in the README.
-var tallyPhrase = phrase(`better in \d+, about the same in \d+ and worse in \d+`)
-
 // describeTally returns the sentences that count the rows of the table of real faults, compared
 // with the second references. A row in which a reference has no result is not counted.
 func describeTally(t table) (string, error) {
