@@ -107,8 +107,12 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 		return nil
 	}
 	list, notes, hasHeader, firstBadLine := decodePeers(file.text, p.config.defaultPeerPort())
-	if err == nil && firstBadLine != "" {
-		err = newKindError(ErrMalformed, "invalid peer line %.80q", firstBadLine)
+	if firstBadLine > 0 { // the line is not quoted, because it may be a key
+		err = newKindError(ErrMalformed, "invalid peer line %d", firstBadLine)
+	}
+	if !hasHeader && mayBeKeyFile(file.text, list) {
+		err = cmp.Or(err, errKeyAsPeersFile)
+		list = nil // dialing such an address would reveal the key
 	}
 	switch p.file.rejected = err != nil && !hasHeader; {
 	case p.file.rejected:
@@ -126,6 +130,27 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 		list[i].lostAt = now.Add(-age)
 	}
 	return list
+}
+
+var errKeyAsPeersFile error = newKindError(ErrMalformed,
+	"it looks like a key file: if it is not, insert %q as line 1", peersHeader)
+
+// globalUnicastPrefix is the range from which public IPv6 addresses are assigned (RFC 3587).
+var globalUnicastPrefix = netip.MustParsePrefix("2000::/3")
+
+// mayBeKeyFile reports whether text, in which decodePeers has found list, may hold a key in one of
+// the two forms that are also valid in a peers file. Raw bytes can parse as a comment. Eight groups
+// of four hexadecimal digits parse as an IPv6 address, and count as a key only if no node would have
+// that address.
+func mayBeKeyFile(text string, list []savedPeer) bool {
+	if len(list) == 0 {
+		return mayBeRawKey(text)
+	}
+	_, err := parseKeys(text)
+	return err == nil && slices.ContainsFunc(list, func(p savedPeer) bool {
+		ip := p.addr.Addr()
+		return ip.Is6() && !globalUnicastPrefix.Contains(ip) && !ip.IsPrivate() && !ip.IsLoopback()
+	})
 }
 
 // run rewrites the file whenever the members have changed, but at most about once per
@@ -331,12 +356,12 @@ func encodePeers(list []savedPeer, comments string) string {
 
 // decodePeers parses a peers file, which may have been saved by any editor. It returns the peers,
 // the file's comments together with all invalid lines turned into comments, whether the header is
-// present, and the first invalid line.
+// present, and the number of the first invalid line, or 0 if there is none.
 func decodePeers(
 	text string, defaultPort int,
-) (list []savedPeer, comments string, hasHeader bool, firstBadLine string) {
+) (list []savedPeer, comments string, hasHeader bool, firstBadLine int) {
 	var kept strings.Builder
-	for _, line := range splitLines(text) {
+	for i, line := range splitLines(text) {
 		line = trimSpace(line)
 		found := decodePeerLine(line, defaultPort)
 		switch {
@@ -348,7 +373,7 @@ func decodePeers(
 		case line == peersHeader:
 			hasHeader = true
 		case line != "":
-			firstBadLine = cmp.Or(firstBadLine, line)
+			firstBadLine = cmp.Or(firstBadLine, i+1)
 			fmt.Fprintln(&kept, "#", line)
 		}
 	}

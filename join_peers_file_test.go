@@ -147,7 +147,7 @@ func TestPeersFileToleratesManualEdits(t *testing.T) {
 		"10.0.0.7:7946 member Anna's Mac",
 	} {
 		list, _, _, invalid := decodePeers(text+line, 1)
-		require.Equal(t, line, invalid)
+		require.Equal(t, 4, invalid, line)
 		requireLen(t, list, 2)
 	}
 }
@@ -218,6 +218,56 @@ func TestPeersFileOfUnknownFormatIsNotOverwritten(t *testing.T) {
 		requireLen(t, lines.containing("Peers file "+path+" cannot be used and is left as it is"), 1, name)
 		requireLen(t, lines.containing("[ERR]"), 1, name)
 		require.NoFileExists(t, path+".journal", name)
+	}
+}
+
+// PeersFile names a key file by mistake. The reason is also what the status page shows.
+func TestPeersFileWithKeyIsNeitherQuotedNorOverwritten(t *testing.T) {
+	t.Parallel()
+	const (
+		key    = "q83vASNFZ4mrze8BI0VniQ=="
+		raw    = "\x9c\x02k\xf1\xb7Z\xe0\x11\x85w\xc9\xfa3\xa4"
+		hasKey = `it looks like a key file: if it is not, insert "memberlist peers 1" as line 1`
+	)
+	for name, file := range map[string]struct{ text, reason string }{
+		"base64":               {key, "invalid peer line 1"},
+		"hex after a comment":  {"# primary\r\n\r\nabcdef0123456789abcdef0123456789\r\n", "invalid peer line 3"},
+		"JSON in UTF-16":       {utf16Text(`["` + key + `"]`), "invalid peer line 1"},
+		"like an address":      {"abcd:ef01:2345:6789:abcd:ef01:2345:6789\n", hasKey},
+		"raw":                  {"ab" + raw, "invalid peer line 1"},
+		"raw like a comment":   {"\x80#" + raw, hasKey},
+		"raw with a line feed": {"# " + raw + "\n", hasKey},
+		"raw but mostly ASCII": {"#k7(Qz\xe1]p0~Lw;2e", hasKey},
+		"raw without any text": {strings.Repeat("\x9c\xfa", 16), hasKey},
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "key")
+			require.NoError(t, os.WriteFile(path, []byte(file.text), 0o600))
+			after, lines := runWithPeersFile(t, path)
+			require.Equal(t, file.text, after)
+			logged := lines.containing("cannot be used")
+			requireLen(t, logged, 1)
+			_, reason, _ := strings.Cut(logged[0], "to another path: ")
+			require.Equal(t, file.reason, strings.TrimSpace(reason))
+			require.Empty(t, lines.containing("abcd:ef01"))
+		})
+	}
+}
+
+// Each of these files has the length or the form of a key.
+func TestPeersFileThatResemblesKeyIsUsed(t *testing.T) {
+	t.Parallel()
+	for name, text := range map[string]string{
+		"ASCII":        "#managed by kv 1",
+		"UTF-16":       "\xff\xfe#\x00 \x00C\x047\x04;\x04K\x04\n\x00",
+		"GBK":          "# \xbc\xaf\xc8\xba\xbd\xda\xb5\xe3\xc1\xd0\xb1\xed\r\n",
+		"public IPv6":  "2001:0db8:2345:6789:abcd:ef01:2345:6789\n",
+		"private IPv6": "fd12:ef01:2345:6789:abcd:ef01:2345:6789\n",
+	} {
+		path := filepath.Join(t.TempDir(), "peers")
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		after, _ := runWithPeersFile(t, path)
+		require.Contains(t, after, `member "n2"`, name)
 	}
 }
 

@@ -174,6 +174,21 @@ func isRawBytes(text string) bool {
 	return 8*numBinary > len(text)
 }
 
+// mayBeRawKey reports whether the content of a file may be the bytes of one key, with or without a
+// final line break, rather than a short comment. isRawBytes cannot decide that, because it misses
+// some keys and matches most comments in a non-Latin legacy encoding.
+func mayBeRawKey(text string) bool {
+	line := strings.TrimRight(text, "\r\n")
+	if ValidateKey([]byte(text)) != nil && ValidateKey([]byte(line)) != nil {
+		return false
+	}
+	isUTF8 := utf8.ValidString(text) && !isRawBytes(text)
+	isUTF16 := strings.HasPrefix(text, "\xff\xfe") || strings.HasPrefix(text, "\xfe\xff")
+	hasControl := strings.ContainsFunc(text, func(r rune) bool { return r < ' ' && !unicode.IsSpace(r) })
+	isCommentLine := strings.HasPrefix(text, "# ") && line != text && !hasControl
+	return !isUTF8 && !isUTF16 && !isCommentLine
+}
+
 // isEncodedKey reports whether the bytes of key are themselves a key in hexadecimal or base64.
 func isEncodedKey(key []byte) bool {
 	_, err := decodeKey(string(key))

@@ -45,8 +45,9 @@ type StatusOptions struct {
 // parameters. The handler can be mounted at any path, with or without http.StripPrefix.
 //
 // The page reveals the names, addresses and metadata of all nodes, the cluster label and the paths
-// of key and certificate files, but never keys or user state. It has no access control, so mount it
-// where only operators can reach it.
+// of key and certificate files. It does not reveal user state or keys, unless the text of a key is
+// given in place of a path. It has no access control, so mount it where only operators can reach
+// it.
 //
 // Each request copies the records of all nodes under the node's lock, which takes a fraction of a
 // millisecond with 5000 members. The handler is safe for concurrent use and keeps working after
