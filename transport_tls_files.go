@@ -53,6 +53,9 @@ func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), er
 		return nil, errKeyMaterialAsPath
 	}
 	if caFile == "" || (certFile == "") != (keyFile == "") {
+		if looksLikeKeyMaterial(caFile) {
+			return nil, errKeyMaterialAsPath
+		}
 		return nil, fmt.Errorf("%w: certFile is %q, keyFile %q, caFile %q (certificate and key can be in one file)",
 			errNoPath, certFile, keyFile, caFile)
 	}
@@ -251,6 +254,10 @@ var (
 
 	// pemNonCertType matches the types of PEM blocks that do not contain a certificate.
 	pemNonCertType = regexp.MustCompile(`(KEY|PARAMETERS|REQUEST|CRL)$`)
+
+	// pemQuotable matches the words of a BEGIN or END line, which an error may quote. If such a line
+	// has lost its dashes and its line break, the block's data follows the words and does not match.
+	pemQuotable = regexp.MustCompile(`^[-\sA-Z0-9]*(CERTIFICATE|KEY|PARAMETERS|REQUEST|CRL)[-\s]*$`)
 )
 
 // pemEscapes undoes the escaping that JSON, YAML and other configuration formats apply to PEM text.
@@ -259,14 +266,15 @@ var pemEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\n", `\t`, " ", `\/`, "/
 
 // normalizePEM returns all PEM blocks in text, in the form that crypto/tls expects. A block that
 // cannot be parsed is an error. In contrast, encoding/pem silently skips such blocks, and even a
-// valid block that follows a byte order mark.
+// valid block that follows a byte order mark. An error gives the number of the block, but does not
+// quote its data, which may be a key.
 func normalizePEM(text string) ([]byte, error) {
 	text = pemComment.ReplaceAllString(unwrapPEM(text), "")
 	var clean []byte
 	for i, found := range pemBlock.FindAllStringSubmatch(text, -1) {
 		kind, body := found[1], found[2]
 		if kind != found[3] {
-			return nil, fmt.Errorf("BEGIN %s is closed by END %s", kind, found[3])
+			return nil, errMismatchedPEM(i+1, kind, found[3])
 		}
 		block, err := parsePEMBlock(kind, body)
 		if err != nil {
@@ -274,10 +282,28 @@ func normalizePEM(text string) ([]byte, error) {
 		}
 		clean = append(clean, pem.EncodeToMemory(block)...)
 	}
-	if rest := pemFragment.FindString(pemBlock.ReplaceAllString(text, "\n")); rest != "" {
-		return nil, fmt.Errorf("a certificate is incomplete at %q", rest)
+	for i, between := range pemBlock.Split(text, -1) {
+		if fragment := pemFragment.FindString(between); fragment != "" {
+			return nil, errIncompletePEM(i+1, fragment)
+		}
 	}
 	return clean, nil
+}
+
+// errMismatchedPEM returns the error for a block whose BEGIN and END lines have different types.
+func errMismatchedPEM(number int, begin, end string) error {
+	if pemQuotable.MatchString(begin) && pemQuotable.MatchString(end) {
+		return fmt.Errorf("BEGIN %s is closed by END %s in block %d", begin, end, number)
+	}
+	return fmt.Errorf("the BEGIN and END lines of block %d do not match", number)
+}
+
+// errIncompletePEM returns the error for a block of which pemFragment has matched the remains.
+func errIncompletePEM(number int, fragment string) error {
+	if pemQuotable.MatchString(fragment) {
+		return fmt.Errorf("a certificate is incomplete at %q in block %d", fragment, number)
+	}
+	return fmt.Errorf("a key or a certificate is incomplete at block %d: check its BEGIN and END lines", number)
 }
 
 // unwrapPEM strips a byte order mark from text, and removes the base64 encoding and the escapes in

@@ -353,7 +353,10 @@ func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 	require.NoError(t, err)
 	requireLen(t, config.Certificates, 1)
 
-	for _, content := range [][3]string{{certFile, read(keyFile), caFile}, {certFile, read(keyFile), ""}} {
+	for _, content := range [][3]string{
+		{certFile, read(keyFile), caFile}, {certFile, read(keyFile), ""}, {certFile, "", read(keyFile)},
+		{certFile, base64.StdEncoding.EncodeToString([]byte(read(keyFile))), caFile},
+	} {
 		_, err := TLSFiles(content[0], content[1], content[2])
 		require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the error must not reveal the key")
 	}
@@ -384,6 +387,35 @@ func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 		_, err := TLSFiles(test.cert, test.key, test.ca)
 		require.ErrorContains(t, err, test.file)
 		require.ErrorContains(t, err, test.cause)
+	}
+}
+
+func TestTLSFilesErrorLocatesDamageWithoutQuotingKey(t *testing.T) {
+	ca := newTestCA(t)
+	der, err := x509.MarshalPKCS8PrivateKey(ca.key)
+	require.NoError(t, err)
+	cert := pemText("CERTIFICATE", ca.cert.Raw)
+	// The data of larger keys begins like that of a certificate.
+	data := "MIGk" + base64.StdEncoding.EncodeToString(der)
+	const (
+		begin      = "-----BEGIN PRIVATE KEY"
+		incomplete = "a key or a certificate is incomplete at block %d: check its BEGIN and END lines"
+	)
+	for name, file := range map[string]struct{ text, want string }{
+		"only the data":    {data + "\n" + cert, fmt.Sprintf(incomplete, 1)},
+		"END line missing": {cert + cert + begin + "-----\n" + data, fmt.Sprintf(incomplete, 3)},
+		"dashes missing": {cert + begin + " " + data + " -----END PRIVATE KEY----- " + cert,
+			"the BEGIN and END lines of block 2 do not match"},
+		"END line of the next block": {begin + "-----\n" + data + "\n" + cert,
+			"BEGIN PRIVATE KEY is closed by END CERTIFICATE in block 1"},
+		"truncated certificate": {cert + cert[:100], `a certificate is incomplete at "-BEGIN CERTIFICATE" in block 2`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "all.pem")
+			require.NoError(t, os.WriteFile(path, []byte(file.text), 0o600))
+			_, err := TLSFiles(path, path, path)
+			require.EqualError(t, err, path+": "+file.want)
+		})
 	}
 }
 
