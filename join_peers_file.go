@@ -153,8 +153,9 @@ func mayBeKeyFile(text string, list []savedPeer) bool {
 	})
 }
 
-// run rewrites the file whenever the members have changed, but at most about once per
-// peersWriteInterval. It returns on Shutdown.
+// run rewrites the file whenever the peers have changed, but at most about once per
+// peersWriteInterval. It also checks them at that interval, because a lost peer can be forgotten or
+// expire without a change to the members. It returns on Shutdown.
 func (p *peersFile) run() {
 	for !p.lifecycle.isShutdown() {
 		// Get the channel before reading the members, so that no change is missed.
@@ -169,6 +170,7 @@ func (p *peersFile) run() {
 		sleepContext(p.lifecycle.ctx, mulDuration(peersCheckInterval, numPeers/100))
 		select {
 		case <-changed:
+		case <-time.After(peersWriteInterval):
 		case <-p.lifecycle.ctx.Done():
 		}
 	}

@@ -467,6 +467,35 @@ func TestPeersFileResumesReconnectAfterRestart(t *testing.T) {
 	})
 }
 
+// Forget does not change the members. Every node still saves it, so that a node that crashes later
+// does not dial the forgotten peer again.
+func TestPeersFileDropsForgottenPeer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		dir := t.TempDir()
+		saved := func(name string) []string {
+			synctest.Wait()
+			return savedPeerNames(readSavedPeers(t, filepath.Join(dir, name)))
+		}
+		c := newTestCluster(t)
+		c.grow(4, func(cfg *Config) { cfg.PeersFile = filepath.Join(dir, cfg.Name) })
+		time.Sleep(2 * time.Minute)
+		require.NoError(t, c.nodes[2].Shutdown())
+		require.NoError(t, c.nodes[3].Shutdown())
+		time.Sleep(5 * time.Minute)
+		require.Contains(t, saved("n1"), "n3")
+		require.Contains(t, saved("n2"), "n3")
+
+		require.NoError(t, c.nodes[0].Forget(t.Context(), "n3"))
+		time.Sleep(peersWriteInterval + time.Second)
+		require.Equal(t, []string{"n2", "n4"}, saved("n1"))
+		require.Equal(t, []string{"n1", "n4"}, saved("n2"))
+
+		require.NoError(t, c.nodes[0].Forget(t.Context(), "n4"))
+		require.NoError(t, c.nodes[0].Shutdown())
+		require.Equal(t, []string{"n2"}, saved("n1"), "Shutdown saves immediately")
+	})
+}
+
 // A node that is alone contacts all of its saved peers. Once it has another member, it contacts
 // only a few in each round.
 func TestPeersFileLimitsSeedsPerRoundOnceJoined(t *testing.T) {
