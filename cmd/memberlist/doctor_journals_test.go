@@ -49,29 +49,48 @@ func TestDoctorReadsJournalsDespiteDeadMember(t *testing.T) {
 	}
 }
 
-// The nodes of a testNetwork share one host and lack TLS, so this test supplies the results of the
-// checks. The members a, b, c and x are at 10.0.0.1 to 10.0.0.4.
-func TestDoctorReportsEachFaultInJournalsOnce(t *testing.T) {
-	type members = map[string]*checkedNode
-	const key, certificate = memberlist.ReasonKeyMismatch, memberlist.ReasonCertificateMismatch
-	rejectHost := func(s scenario, by string, reason memberlist.ChangeReason, host string) {
-		s.observe(by, queryTime-5, 0, reason, by, host)
+// checksByName holds the results of doctor's direct checks.
+type checksByName map[string]*checkedNode
+
+// diagnoseScenario returns the findings for the journals and checks that setUp supplies, because the
+// nodes of a testNetwork share one host and lack TLS. The members a, b, c and x are at 10.0.0.1 to
+// 10.0.0.4.
+func diagnoseScenario(setUp func(scenario, checksByName)) []finding {
+	s, m, pass := newScenario("a", "b", "c", "x"), make(checksByName), new(passResult)
+	for i, name := range sortedKeys(s) {
+		m[name] = &checkedNode{
+			nodeInfo: nodeInfo{Name: name, Addr: fmt.Sprintf("10.0.0.%d:7946", i+1)},
+			node:     listed(name, 7946, memberlist.StateAlive),
+		}
+		pass.nodes = append(pass.nodes, m[name])
 	}
+	setUp(s, m)
+	journals := s.survey()
+	return checkJournals(journals, journals.evidence(), diagnose(pass.nodes), pass)
+}
+
+// rejectHost records that a member has just rejected a connection from host.
+func rejectHost(s scenario, by string, reason memberlist.ChangeReason, host string) {
+	s.observe(by, queryTime-5, 0, reason, by, host)
+}
+
+func TestDoctorReportsEachFaultInJournalsOnce(t *testing.T) {
+	const key, certificate = memberlist.ReasonKeyMismatch, memberlist.ReasonCertificateMismatch
 	blockUDP := func(s scenario) {
 		for i := range 10 {
 			s.observe("x", queryTime-float64(12-i), 0, memberlist.ReasonOnlyStreams, []string{"a", "b"}[i%2], "")
 		}
 	}
 	for name, test := range map[string]struct {
-		setUp func(s scenario, m members)
+		setUp func(s scenario, m checksByName)
 		want  []string
 	}{
-		"two wrong keys": {func(s scenario, m members) {
+		"two wrong keys": {func(s scenario, m checksByName) {
 			m["x"].err = memberlist.ErrDecrypt
 			rejectHost(s, "a", key, "10.0.0.4")
 			rejectHost(s, "a", key, "10.0.0.9")
 		}, []string{"keys x", "keys 10.0.0.9"}},
-		"a wrong key that the command has too": {func(s scenario, m members) {
+		"a wrong key that the command has too": {func(s scenario, m checksByName) {
 			m["a"].list = newNodeIndex().addList([]memberlist.NodeState{
 				m["a"].node, listed("x", 7946, memberlist.StateDead),
 			})
@@ -79,58 +98,73 @@ func TestDoctorReportsEachFaultInJournalsOnce(t *testing.T) {
 			rejectHost(s, "x", key, "10.0.0.1")
 			rejectHost(s, "x", key, "10.0.0.7") // a healthy member that is not in the sample
 		}, []string{"accused x", "keys 10.0.0.4"}},
-		"two wrong certificates": {func(s scenario, m members) {
+		"two wrong certificates": {func(s scenario, m checksByName) {
 			m["x"].err = x509.UnknownAuthorityError{}
 			rejectHost(s, "a", certificate, "10.0.0.4")
 			rejectHost(s, "a", certificate, "10.0.0.9")
 		}, []string{"certificate x", "certificate 10.0.0.9"}},
-		"a revoked and a wrong certificate": {func(s scenario, _ members) {
+		"a revoked and a wrong certificate": {func(s scenario, _ checksByName) {
 			s.excludes("a b", "x", queryTime-30, queryTime)
 			rejectHost(s, "a", certificate, "10.0.0.4")
 			rejectHost(s, "x", certificate, "10.0.0.3")
 			rejectHost(s, "a", certificate, "10.0.0.9")
 		}, []string{"certificate x", "certificate 10.0.0.9"}},
-		"a rejected member that was dropped": {func(s scenario, _ members) {
+		"a rejected member that was dropped": {func(s scenario, _ checksByName) {
 			s.rejects("a", "a", "y", queryTime-90, queryTime)
 			s.observe("a", queryTime-30, 0, memberlist.ReasonDropped, "y", "10.0.0.8:7946")
 			rejectHost(s, "a", certificate, "10.0.0.8")
 		}, []string{"certificate y"}},
-		"a rejected member that died two days ago": {func(s scenario, _ members) {
+		"a rejected member that died two days ago": {func(s scenario, _ checksByName) {
 			const diedAt = queryTime - 48*3600
 			s.observe("a", diedAt-5, 0, memberlist.ReasonCertificateRejected, "y", "a")
 			s.dies("y", diedAt, 0, "a")
 		}, nil},
-		"an expiring and a wrong certificate": {func(s scenario, m members) {
+		"an expiring and a wrong certificate": {func(s scenario, m checksByName) {
 			m["a"].notAfter = time.Now().Add(time.Hour)
 			rejectHost(s, "a", certificate, "10.0.0.9")
 		}, []string{"certificate a", "certificate 10.0.0.9"}},
-		"blocked UDP and a hung member": {func(s scenario, m members) {
+		"blocked UDP and a hung member": {func(s scenario, m checksByName) {
 			blockUDP(s)
 			m["c"].noAck = true
 			m["c"].err = memberlist.ErrTimeout
 		}, []string{"silent c", "udp x"}},
-		"UDP blocked for the command too": {func(s scenario, m members) {
+		"UDP blocked for the command too": {func(s scenario, m checksByName) {
 			blockUDP(s)
 			m["x"].noAck = true
 		}, []string{"udp x"}},
-		"UDP blocked at both peers": {func(s scenario, m members) {
+		"UDP blocked at both peers": {func(s scenario, m checksByName) {
 			blockUDP(s)
 			m["a"].noAck = true
 			m["b"].noAck = true
 		}, []string{"udp a", "udp b"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, m, pass := newScenario("a", "b", "c", "x"), make(members), new(passResult)
-			for i, name := range sortedKeys(s) {
-				m[name] = &checkedNode{
-					nodeInfo: nodeInfo{Name: name, Addr: fmt.Sprintf("10.0.0.%d:7946", i+1)},
-					node:     listed(name, 7946, memberlist.StateAlive),
-				}
-				pass.nodes = append(pass.nodes, m[name])
-			}
-			test.setUp(s, m)
-			journals := s.survey()
-			require.Equal(t, test.want, subjectsOf(checkJournals(journals, journals.evidence(), diagnose(pass.nodes), pass)))
+			require.Equal(t, test.want, subjectsOf(diagnoseScenario(test.setUp)))
+		})
+	}
+}
+
+// Behind NAT, the connections of x come from another address than the one that it advertises.
+func TestDoctorWarnsThatRejectedHostMayBeReportedMember(t *testing.T) {
+	const key, certificate = memberlist.ReasonKeyMismatch, memberlist.ReasonCertificateMismatch
+	const withHint, withoutHint = `ago\. It may be .* \(x\)`, `ago\.$`
+	for name, test := range map[string]struct {
+		err    error // of the direct check of x
+		reason memberlist.ChangeReason
+		want   string
+	}{
+		"key":           {memberlist.ErrDecrypt, key, withHint},
+		"certificate":   {x509.UnknownAuthorityError{}, certificate, withHint},
+		"another fault": {memberlist.ErrTimeout, key, withoutHint},
+	} {
+		t.Run(name, func(t *testing.T) {
+			findings := diagnoseScenario(func(s scenario, m checksByName) {
+				m["x"].err = test.err
+				rejectHost(s, "a", test.reason, "10.0.0.9")
+			})
+			require.Len(t, findings, 2)
+			require.Equal(t, []string{"10.0.0.9"}, findings[1].Nodes)
+			require.Regexp(t, test.want, findings[1].Text)
 		})
 	}
 }
