@@ -128,6 +128,21 @@ func TestDoctorReportsEachFaultInJournalsOnce(t *testing.T) {
 			m["c"].noAck = true
 			m["c"].err = memberlist.ErrTimeout
 		}, []string{"silent c", "udp x"}},
+		"blocked UDP and an accusation": {func(s scenario, m checksByName) {
+			blockUDP(s)
+			m["a"].list = newNodeIndex().addList([]memberlist.NodeState{listed("x", 7946, memberlist.StateDead)})
+		}, []string{"accused x", "udp x"}},
+		"blocked UDP and an incomplete list": {func(s scenario, m checksByName) {
+			blockUDP(s)
+			index := newNodeIndex()
+			m["a"].list = index.addList([]memberlist.NodeState{listed("y", 7946, memberlist.StateAlive)})
+			m["x"].list = index.addList(nil)
+		}, []string{"views x", "udp x"}},
+		"blocked UDP and an unsupported version": {func(s scenario, m checksByName) {
+			blockUDP(s)
+			m["x"].node.DCur = 9
+			m["x"].node.DMax = 9
+		}, []string{"version x and a", "udp x"}},
 		"UDP blocked for the command too": {func(s scenario, m checksByName) {
 			blockUDP(s)
 			m["x"].noAck = true
