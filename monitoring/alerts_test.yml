@@ -108,6 +108,29 @@ tests:
     alert_rule_test:
       - {eval_time: 20m, alertname: MemberlistMembersLost, exp_alerts: []}
 
+  - name: a node that reconnects has lost members long ago
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_reconnect_timeout_seconds{job="web",instance="a"}', values: '86400x5'}
+      - {series: 'memberlist_deaths_total{job="web",instance="a"}', values: '2x5'}
+      - {series: 'memberlist_lost{job="web",instance="a"}', values: '2x5'}
+    promql_expr_test:
+      - {expr: 'max(instance:memberlist_members:lost)', eval_time: 5m, exp_samples: [{labels: '{}', value: 2}]}
+
+  - name: two of five nodes die after the only node that reconnects was shut down
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_members{job="web",instance="a",state="alive"}', values: '5x15 3x4'}
+      - {series: 'memberlist_deaths_total{job="web",instance="a"}', values: '0x15 2x4'}
+      - {series: 'memberlist_dead_messages_total{job="web",instance="a"}', values: '0x15 2x4'}
+      - {series: 'memberlist_lost{job="web",instance="a"}', values: '0x20'}
+      - {series: 'memberlist_start_time_seconds{job="web",instance="a"}', values: '0.1x20'}
+      - {series: 'memberlist_reconnect_timeout_seconds{job="web",instance="b"}', values: '86400x20'}
+      - {series: 'memberlist_deaths_total{job="web",instance="b"}', values: '0x9 1x10'}
+      - {series: 'memberlist_up{job="web",instance="b"}', values: '1x12 0x7'}
+    promql_expr_test:
+      - {expr: 'max(instance:memberlist_members:lost)', eval_time: 18m, exp_samples: [{labels: '{}', value: 2}]}
+
   - name: one of three nodes dies
     interval: 1m
     input_series:

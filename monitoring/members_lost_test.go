@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,23 +16,42 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-const scrapeInterval = 30 * time.Second
+const (
+	scrapeInterval = 30 * time.Second
+	reconnectGauge = "memberlist_reconnect_timeout_seconds"
+)
+
+// nodeKind describes how a node reconnects, and whether its metrics show that.
+type nodeKind struct {
+	interval, timeout time.Duration // Config.ReconnectInterval and Config.ReconnectTimeout
+	lacksGauge        bool          // the node does not export reconnectGauge, like older releases
+}
+
+var (
+	on     = nodeKind{interval: 30 * time.Second, timeout: 24 * time.Hour}
+	off    = nodeKind{timeout: on.timeout}
+	brief  = nodeKind{interval: on.interval, timeout: 40 * time.Second}
+	oldOn  = nodeKind{interval: on.interval, timeout: on.timeout, lacksGauge: true}
+	oldOff = nodeKind{timeout: on.timeout, lacksGauge: true}
+)
 
 // membershipSeries matches the series that the alert needs. promtool is faster without the others.
-var membershipSeries = regexp.MustCompile(`^memberlist_(members|lost|up|start_time|deaths|dead_messages)`)
+var membershipSeries = regexp.MustCompile(`^memberlist_(members|lost|reconnect|up|start_time|deaths|dead_messages)`)
 
 // scrapedCluster is a cluster in virtual time whose metrics are recorded. A node's number determines
 // its name, its address and its instance label.
 type scrapedCluster struct {
-	t                 *testing.T
-	reconnectInterval time.Duration
-	startedAt         time.Time
-	network           memberlist.MockNetwork
-	running           map[int]*memberlist.Memberlist
-	addresses         map[int]string // includes the nodes that have stopped
-	series            scrapedSeries
-	numScrapes        int
+	t          *testing.T
+	kinds      []nodeKind // assigned to the nodes in round-robin order
+	startedAt  time.Time
+	network    memberlist.MockNetwork
+	running    map[int]*memberlist.Memberlist
+	addresses  map[int]string // includes the nodes that have stopped
+	series     scrapedSeries
+	numScrapes int
 }
+
+func (c *scrapedCluster) kindOf(node int) nodeKind { return c.kinds[node%len(c.kinds)] }
 
 // start starts or restarts nodes, and joins them to the running ones.
 func (c *scrapedCluster) start(nodes ...int) {
@@ -39,7 +59,8 @@ func (c *scrapedCluster) start(nodes ...int) {
 		config := memberlist.DefaultLANConfig()
 		config.Name = fmt.Sprint("web-", i)
 		config.LogOutput = io.Discard
-		config.ReconnectInterval = c.reconnectInterval
+		config.ReconnectInterval = c.kindOf(i).interval
+		config.ReconnectTimeout = c.kindOf(i).timeout
 		if address, ok := c.addresses[i]; ok {
 			transport, err := c.network.NewTransportAt(config.Name, address)
 			c.check(err)
@@ -64,6 +85,20 @@ func (c *scrapedCluster) crash(nodes ...int) {
 	for _, i := range nodes {
 		c.check(c.running[i].Shutdown())
 		delete(c.running, i)
+	}
+}
+
+// crashAndForget stops nodes without Leave, and forgets them before the next scrape. Node 5 must be
+// running.
+func (c *scrapedCluster) crashAndForget(nodes ...int) {
+	c.crash(nodes...)
+	for _, node := range c.running {
+		for node.NumMembers() > len(c.running) {
+			time.Sleep(time.Second)
+		}
+	}
+	for _, i := range nodes {
+		c.check(c.running[5].Forget(c.t.Context(), fmt.Sprint("web-", i)))
 	}
 }
 
@@ -119,10 +154,10 @@ func (c *scrapedCluster) check(err error) {
 }
 
 // recordScenario runs a scenario in a cluster of six nodes, and for three minutes afterward.
-func recordScenario(t *testing.T, reconnectInterval time.Duration, scenario func(*scrapedCluster)) (c *scrapedCluster) {
+func recordScenario(t *testing.T, kinds []nodeKind, scenario func(*scrapedCluster)) (c *scrapedCluster) {
 	synctest.Test(t, func(t *testing.T) {
 		c = &scrapedCluster{
-			t: t, reconnectInterval: reconnectInterval, startedAt: time.Now(), series: make(scrapedSeries),
+			t: t, kinds: kinds, startedAt: time.Now(), series: make(scrapedSeries),
 			running: make(map[int]*memberlist.Memberlist), addresses: make(map[int]string),
 		}
 		c.start(0, 1, 2, 3, 4, 5)
@@ -131,15 +166,28 @@ func recordScenario(t *testing.T, reconnectInterval time.Duration, scenario func
 		c.run(3 * time.Minute)
 	})
 	maps.DeleteFunc(c.series, func(name string, _ []string) bool { return !membershipSeries.MatchString(name) })
+	for i, address := range c.addresses {
+		if c.kindOf(i).lacksGauge {
+			maps.DeleteFunc(c.series, func(name string, _ []string) bool {
+				return strings.HasPrefix(name, reconnectGauge) && strings.Contains(name, `"`+address+`"`)
+			})
+		}
+	}
 	return c
 }
 
-func TestMembersLostFiresOnlyForCrashes(t *testing.T) {
-	// The outcome is the number of lost members if the alert is firing, -1 if it has stopped
-	// firing, and 0 if it has never fired.
+// outcomeTest returns a rule test for the recorded scenario. want is the number of lost members if
+// the alert is firing, -1 if it has stopped firing, and 0 if it has never fired.
+func (c *scrapedCluster) outcomeTest(name string, want int) string {
 	const firing = `ALERTS{alertname="MemberlistMembersLost",alertstate="firing"}`
 	const outcome = "(max(instance:memberlist_members:lost) and on () " + firing + ")" +
 		" or -count(count_over_time(" + firing + "[1h])) or vector(0)"
+	// promtool reports a failure with its query, so the scenario's name is a comment in it.
+	query := outcome + " # " + name
+	return c.series.input(scrapeInterval) + queryTest(query, time.Duration(c.numScrapes-1)*scrapeInterval, want)
+}
+
+func TestMembersLostFiresOnlyForCrashes(t *testing.T) {
 	tests := ""
 	for _, s := range []struct {
 		name            string
@@ -148,6 +196,7 @@ func TestMembersLostFiresOnlyForCrashes(t *testing.T) {
 	}{
 		{"one crash", 0, 0, func(c *scrapedCluster) { c.crash(0) }},
 		{"two crashes", 2, 2, func(c *scrapedCluster) { c.crash(0, 1) }},
+		{"two forgotten crashes", 0, 2, func(c *scrapedCluster) { c.crashAndForget(0, 1) }},
 		{"one survivor", 5, 5, func(c *scrapedCluster) { c.crash(0, 1, 2, 3, 4) }},
 		{"scale-down", 0, 0, func(c *scrapedCluster) { c.leave(0, 1, 2) }},
 		{"restarts", 0, 0, func(c *scrapedCluster) { c.restartInPairs(6, c.leave) }},
@@ -173,12 +222,41 @@ func TestMembersLostFiresOnlyForCrashes(t *testing.T) {
 			c.crash(3)
 		}},
 	} {
-		for interval, want := range map[time.Duration]int{memberlist.DefaultLANConfig().ReconnectInterval: s.wantOn, 0: s.wantOff} {
-			c := recordScenario(t, interval, s.run)
-			// promtool reports a failure with its query, so the scenario's name is a comment in it.
-			query := fmt.Sprintf("%s # %s, ReconnectInterval %v", outcome, s.name, interval)
-			tests += c.series.input(scrapeInterval) + queryTest(query, time.Duration(c.numScrapes-1)*scrapeInterval, want)
-		}
+		tests += recordScenario(t, []nodeKind{on}, s.run).outcomeTest(s.name+", reconnecting on", s.wantOn)
+		tests += recordScenario(t, []nodeKind{off}, s.run).outcomeTest(s.name+", reconnecting off", s.wantOff)
+	}
+	runRuleTests(t, tests)
+}
+
+func TestMembersLostEstimatesOnlyIfNoNodeReportsLosses(t *testing.T) {
+	crash := func(c *scrapedCluster) { c.crash(0, 1) }
+	forget := func(c *scrapedCluster) {
+		c.crashAndForget(0, 1)
+		c.run(15 * time.Minute) // the alert must not fire when the rules' ranges end either
+	}
+	tests := ""
+	for _, s := range []struct {
+		name  string
+		kinds []nodeKind
+		want  int
+		run   func(*scrapedCluster)
+	}{
+		{"short timeout", []nodeKind{brief}, 2, crash},
+		{"on, without the gauge", []nodeKind{oldOn}, 2, crash},
+		{"off, without the gauge", []nodeKind{oldOff}, 2, crash},
+		{"off, with and without the gauge", []nodeKind{oldOff, off}, 2, crash},
+		{"on, with and without the gauge", []nodeKind{oldOn, on}, 2, crash},
+		{"on, with and without the gauge, forgotten", []nodeKind{oldOn, on}, 0, forget},
+		{"on and off", []nodeKind{off, on}, 2, crash},
+		{"on and off, forgotten", []nodeKind{off, on}, 0, forget},
+		{"only the crashed nodes reconnect", []nodeKind{on, on, off, off, off, off}, 2, crash},
+		{"only a later node reconnects", []nodeKind{off, off, off, off, off, off, on}, 2, func(c *scrapedCluster) {
+			c.crash(0, 1, 2)
+			c.run(2 * time.Minute)
+			c.start(6)
+		}},
+	} {
+		tests += recordScenario(t, s.kinds, s.run).outcomeTest(s.name, s.want)
 	}
 	runRuleTests(t, tests)
 }
