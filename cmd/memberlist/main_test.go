@@ -755,3 +755,9 @@ func TestAgentReportsFailedJoinOnOneLine(t *testing.T) {
 	_, stderr, _ = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-join", startTLSNode(t, ca, cert, key).LocalNode().Address())
 	require.Contains(t, stderr, ": set -tls-ca, -tls-cert and -tls-key\n")
 }
+
+// A second duration in the description would read like a second default.
+func TestHelpGivesOneDurationForTimeout(t *testing.T) {
+	out, _, _ := runCLI(t, "forget", "-help")
+	require.Regexp(t, `-timeout duration\D+\(default 5s\)`, out)
+}
