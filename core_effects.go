@@ -153,6 +153,8 @@ type streamTask struct {
 	quiet     bool          // streamFallbackPing: do not log a failure as an error
 	largeDiff bool          // streamDeltaSync: the views may differ in many members
 
+	omitUserState bool // streamReconnect: exchange only the member lists
+
 	partners  []*Node     // streamPeriodicPushPull: nil if a NodeSelectionDelegate chooses
 	firstView digestMatch // streamPeriodicPushPull: how the first partner's digest compared
 
@@ -178,6 +180,7 @@ const (
 	streamPeriodicPushPull                   // periodic push/pull
 	streamPushPull                           // push/pull triggered by an event
 	streamReconnect                          // push/pull; the peer may be in another cluster now
+	streamReturnSync                         // push/pull with a lost node that is a member again
 	streamSeeds                              // join through the configured seeds
 	streamLeave                              // notice that the local node is leaving
 	streamIdentify                           // push/pull that reveals the peer's own address

@@ -321,11 +321,19 @@ func (l *callLatency) recordSince(start time.Time) {
 	l.last = took
 }
 
+// reconcileFunc returns Broadcaster.Reconcile, or nil if the application does not reconcile.
+func (d *dispatcher) reconcileFunc() reconcileFunc {
+	if delegate, ok := d.delegate().(reconcilingDelegate); ok {
+		return delegate.reconcileFunc()
+	}
+	return nil
+}
+
 // callReconcile passes msg to Broadcaster.Reconcile and returns the reply. The error is
 // errCannotReconcile if the application has not opted in.
 func (d *dispatcher) callReconcile(msg []byte) ([]byte, error) {
-	delegate, ok := d.delegate().(reconcilingDelegate)
-	if !ok || delegate.reconcileFunc() == nil {
+	reconcile := d.reconcileFunc()
+	if reconcile == nil {
 		return nil, errCannotReconcile
 	}
 	if err := d.lifecycle.checkRunning(); err != nil {
@@ -335,7 +343,7 @@ func (d *dispatcher) callReconcile(msg []byte) ([]byte, error) {
 	if msg == nil {
 		limit = maxReconcileOpeningLen
 	}
-	reply, err := delegate.reconcileFunc()(msg)
+	reply, err := reconcile(msg)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("Broadcaster.Reconcile failed: %w", err)

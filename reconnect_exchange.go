@@ -34,7 +34,7 @@ func (sm *streamManager) reconnect(t streamTask) {
 		}
 	}
 
-	sm.runPushPull(n, slog.LevelDebug, pushPullOptions{})
+	sm.exchangeWithReturned(t)
 }
 
 var (
@@ -126,4 +126,20 @@ func (sm *streamManager) reportRejection(n *Node, err error) {
 		sm.engine.reportStream(lostNodeRejected{node: n})
 		sm.log.writeAt(slog.LevelWarn, pushPullFailed, n.Name, err, n.Address())
 	}
+}
+
+// exchangeWithReturned runs a push/pull with a node that is or has just been lost, and reports to
+// the core if the user state could not be transferred in time. Two nodes that reconcile do so
+// even during a pause, because they exchange their member lists first in any case.
+func (sm *streamManager) exchangeWithReturned(t streamTask) {
+	ctx := sm.lifecycle.ctx
+	err := sm.reconciler.exchangeAndReconcile(ctx, t.node, func(willReconcile bool) error {
+		opts := pushPullOptions{background: true, omitUserState: willReconcile || t.omitUserState}
+		_, err := sm.dialPushPull(ctx, t.node, opts)
+		if !opts.omitUserState && isTimeout(err) && !isUnreachable(err) {
+			sm.engine.reportStream(userStateTimedOut{})
+		}
+		return err
+	})
+	sm.reportFailure(slog.LevelDebug, t.node, err)
 }

@@ -2,8 +2,8 @@ package memberlist
 
 // This file makes sure that a node receives the cluster's user state before it counts as settled.
 // A join delivers that state along with the members. However, a node that restarts without joining
-// is found by its former peers, and learns the members from gossip or a delta sync. It then fetches
-// the user state with a push/pull.
+// is found by its former peers, and learns the members from gossip, a delta sync or a push/pull
+// that omits the user state. It then fetches that state with a push/pull.
 
 import (
 	"log/slog"
@@ -26,8 +26,8 @@ const (
 	// a few nodes of a larger cluster that restarted together.
 	initialStateReceived
 
-	// initialStateFetching and initialStateFetched are the phases of a fetch, which a node performs
-	// at most once.
+	// initialStateFetching and initialStateFetched are the phases of a fetch. A node fetches again
+	// only after it has been reconnected without the user state.
 	initialStateFetching
 	initialStateFetched
 )
@@ -81,6 +81,13 @@ func (is *initialState) request() (received bool) {
 	return is.mu.phase == initialStateReceived || is.mu.phase == initialStateFetched
 }
 
+// isFetching reports whether the node knows that it lacks the user state, and is fetching it.
+func (is *initialState) isFetching() bool {
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	return is.mu.phase == initialStateFetching
+}
+
 // trackMerge is called before an admitted exchange is merged. The caller must call the result after
 // it has merged both the records and the user state.
 func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
@@ -91,12 +98,15 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 	deliversState := listsPeer && e.hasWholeUserState()
 	// If the peer lists at least half as many members again, the local node has missed a part of
 	// the cluster, and so perhaps its state.
-	revealsCluster := listsPeer && 2*numListed >= 3*numKnown
+	revealsCluster := listsPeer && (2*numListed >= 3*numKnown || is.isReconnectedWithoutState(e))
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
+	// The link may be too slow for the periodic push/pull, to which reconnecting leaves the state, so a
+	// node fetches it after each such return.
+	mayFetch := is.mu.phase == initialStateReceived || (is.mu.phase == initialStateFetched && e.membershipOnly)
 	// The state of a larger group is trusted, or most nodes of a mass join would fetch it again.
-	if revealsCluster && is.mu.phase == initialStateReceived && numKnown <= maxStateSources {
+	if revealsCluster && mayFetch && numKnown <= maxStateSources {
 		is.mu.phase = initialStateMissing
 	}
 	// The exchange shows that streams work again. It does not replace the fetch, because the peer
@@ -111,6 +121,16 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 	}
 	is.mu.numMerging++
 	return func() { is.endMerge(e, deliversState) }
+}
+
+// isReconnectedWithoutState reports whether a node that the local node has never known brings it back
+// into the cluster with the member list only. The local node has then restarted, and that peer may be
+// the only one with the user state, however few members it lists.
+func (is *initialState) isReconnectedWithoutState(e *stateExchange) (isReconnected bool) {
+	if e.membershipOnly {
+		is.engine.read(func(q coreQueries, now instant) { isReconnected = !q.hasRecordOf(now, e.remote[0].Name) })
+	}
+	return isReconnected
 }
 
 // endMerge records the end of a merge that has delivered the missing state, or has shown that the

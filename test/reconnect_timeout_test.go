@@ -1,0 +1,146 @@
+package test
+
+// This file tests reconnecting after one of its push/pulls has timed out. A slow LocalState causes
+// the timeouts here; compare/interop/slowlink has the tests with a slow link.
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// slowTextSet is a textSet whose LocalState can outlast the TCPTimeout of the LAN preset.
+type slowTextSet struct {
+	*textSet
+	isSlow atomic.Bool
+}
+
+func (s *slowTextSet) LocalState(join bool) []byte {
+	if s.isSlow.Load() {
+		time.Sleep(11 * time.Second)
+	}
+	return s.textSet.LocalState(join)
+}
+
+// slowTextSets holds the user state of each node by its name.
+type slowTextSets map[string]*slowTextSet
+
+// attach gives a node an empty state. It also sets a label, without which reconnecting would first
+// inspect the peer, and so wait for its LocalState.
+func (sets slowTextSets) attach(cfg *memberlist.Config) {
+	sets[cfg.Name] = &slowTextSet{textSet: newTextSet()}
+	cfg.Delegate = sets[cfg.Name]
+	cfg.Label = "test"
+}
+
+func (sets slowTextSets) setSlow(isSlow bool) {
+	for _, s := range sets {
+		s.isSlow.Store(isSlow)
+	}
+}
+
+func (sets slowTextSets) allHave(texts ...string) bool {
+	for _, s := range sets {
+		if !s.has(texts...) {
+			return false
+		}
+	}
+	return true
+}
+
+// writeDuringPartition separates the two halves of four nodes for 90 s, during which each half writes
+// one of the texts.
+func writeDuringPartition(c *cluster, sets slowTextSets, left, right string) {
+	c.network.Partition([]string{"n1", "n2"}, []string{"n3", "n4"})
+	time.Sleep(90 * time.Second)
+	require.Equal(c.t, 2, c.nodes[0].NumMembers())
+	for name, text := range map[string]string{"n1": left, "n2": left, "n3": right, "n4": right} {
+		sets[name].write(text)
+	}
+	c.network.Heal()
+}
+
+func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		nodes := c.grow(4, sets.attach)
+		writeDuringPartition(c, sets, "a", "b")
+		sets.setSlow(true)
+		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
+		require.False(t, sets["n1"].has("b"))
+
+		sets.setSlow(false)
+		waitUntil(t, 5*time.Minute, "the user state is repaired", func() bool { return sets.allHave("a", "b") })
+
+		// The pause is over by the end of the next partition.
+		writeDuringPartition(c, sets, "c", "d")
+		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
+		waitUntil(t, time.Second, "the user state follows", func() bool { return sets.allHave("c", "d") })
+	})
+}
+
+// Without a frequent periodic push/pull, only reconnecting repairs the user state.
+func TestReconnectKeepsSendingUserStateIfPushPullIsRare(t *testing.T) {
+	t.Parallel()
+	for _, interval := range []time.Duration{0, time.Hour} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			sets := slowTextSets{}
+			c.grow(4, sets.attach, func(cfg *memberlist.Config) { cfg.PushPullInterval = interval })
+			writeDuringPartition(c, sets, "a", "b")
+			sets.setSlow(true)
+			time.Sleep(20 * time.Second)
+			sets.setSlow(false)
+			waitUntil(t, 2*time.Minute, "the user state is repaired", func() bool { return sets.allHave("a", "b") })
+		})
+	}
+}
+
+// The restarted nodes do not have seeds, and join only each other. Of two such nodes, the one that
+// is not contacted may take the other's empty state for the cluster's; see WaitSettled.
+func TestReconnectedProcessWaitsForFirstUserState(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ numSurvivors, numRestarted int }{{3, 1}, {1, 1}, {1, 2}} {
+		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				sets := slowTextSets{}
+				nodes := c.grow(test.numSurvivors+test.numRestarted, sets.attach)
+				restarted := nodes[test.numSurvivors:]
+				for _, m := range restarted {
+					require.NoError(t, m.Shutdown())
+				}
+				time.Sleep(90 * time.Second)
+				for _, s := range sets {
+					s.write("a")
+				}
+				sets.setSlow(true)
+				for i := range restarted {
+					c.restart(test.numSurvivors+i, sets.attach)
+				}
+				for _, m := range restarted[1:] {
+					joinNode(t, m, restarted[0])
+				}
+				isUnsettled := func(m *memberlist.Memberlist) bool {
+					return !m.SettledBy(memberlist.SettleOptions{MinMembers: len(nodes)})
+				}
+
+				waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
+				time.Sleep(time.Minute)
+				require.False(t, sets.allHave("a"))
+				require.True(t, slices.ContainsFunc(restarted, isUnsettled))
+				if len(restarted) == 1 { // otherwise the join has counted
+					require.Zero(t, metricValues(restarted[0])["push_pull_last_success_seconds"])
+				}
+
+				sets.setSlow(false)
+				waitUntil(t, 2*time.Minute, "they settle", func() bool { return !slices.ContainsFunc(restarted, isUnsettled) })
+				waitUntil(t, time.Second, "all have the user state", func() bool { return sets.allHave("a") })
+			})
+		})
+	}
+}
