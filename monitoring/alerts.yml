@@ -37,20 +37,21 @@ groups:
       - record: instance:memberlist_members:unreplaced
         expr: max_over_time(instance:memberlist_members:balance[10m]) - instance:memberlist_members:balance
 
-      # If reconnecting is off, as under Serf, or ends before the alert could fire, the smaller of the
-      # two estimates above takes the place of memberlist_lost. The estimates include forgotten
-      # members, so the first three terms prefer memberlist_lost:
+      # If reconnecting is off, as under Serf, memberlist_lost stays 0, and the smaller of the two
+      # estimates above takes its place. The estimates include forgotten members, so the first three
+      # terms prefer memberlist_lost:
       #  1. on a node that reconnects;
-      #  2. in the whole cluster, if such a node has seen a recent death and therefore reports it;
-      #  3. in the whole cluster, if a node that does not export its timeout has had lost members.
+      #  2. in the whole cluster, if the running process of such a node has seen a recent death. This
+      #     range has to outlast the range of the estimates;
+      #  3. in the whole cluster, if a node without memberlist_reconnect_enabled has had lost members.
       - record: instance:memberlist_members:lost
         expr: >-
-          (memberlist_lost and memberlist_reconnect_timeout_seconds > 120)
+          (memberlist_lost and memberlist_reconnect_enabled == 1)
           or (memberlist_lost and on (cluster, namespace, job, pool) (
-            memberlist_reconnect_timeout_seconds > 120 and increase(memberlist_deaths_total[15m]) > 0
-            unless memberlist_up == 0))
+            memberlist_reconnect_enabled == 1 and memberlist_deaths_total > 0
+            and increase(memberlist_deaths_total[15m]) > 0 unless memberlist_up == 0))
           or (memberlist_lost and on (cluster, namespace, job, pool) (
-            max_over_time(memberlist_lost[10m]) > 0 unless max_over_time(memberlist_reconnect_timeout_seconds[10m])))
+            max_over_time(memberlist_lost[10m]) > 0 unless max_over_time(memberlist_reconnect_enabled[10m])))
           or (instance:memberlist_members:below_usual < instance:memberlist_members:unreplaced)
           or instance:memberlist_members:unreplaced
 

@@ -111,7 +111,7 @@ tests:
   - name: a node that reconnects has lost members long ago
     interval: 1m
     input_series:
-      - {series: 'memberlist_reconnect_timeout_seconds{job="web",instance="a"}', values: '86400x5'}
+      - {series: 'memberlist_reconnect_enabled{job="web",instance="a"}', values: '1x5'}
       - {series: 'memberlist_deaths_total{job="web",instance="a"}', values: '2x5'}
       - {series: 'memberlist_lost{job="web",instance="a"}', values: '2x5'}
     promql_expr_test:
@@ -125,7 +125,7 @@ tests:
       - {series: 'memberlist_dead_messages_total{job="web",instance="a"}', values: '0x15 2x4'}
       - {series: 'memberlist_lost{job="web",instance="a"}', values: '0x20'}
       - {series: 'memberlist_start_time_seconds{job="web",instance="a"}', values: '0.1x20'}
-      - {series: 'memberlist_reconnect_timeout_seconds{job="web",instance="b"}', values: '86400x20'}
+      - {series: 'memberlist_reconnect_enabled{job="web",instance="b"}', values: '1x20'}
       - {series: 'memberlist_deaths_total{job="web",instance="b"}', values: '0x9 1x10'}
       - {series: 'memberlist_up{job="web",instance="b"}', values: '1x12 0x7'}
     promql_expr_test:

@@ -18,7 +18,7 @@ import (
 
 const (
 	scrapeInterval = 30 * time.Second
-	reconnectGauge = "memberlist_reconnect_timeout_seconds"
+	reconnectGauge = "memberlist_reconnect_enabled"
 )
 
 // nodeKind describes how a node reconnects, and whether its metrics show that.
@@ -241,7 +241,7 @@ func TestMembersLostEstimatesOnlyIfNoNodeReportsLosses(t *testing.T) {
 		want  int
 		run   func(*scrapedCluster)
 	}{
-		{"short timeout", []nodeKind{brief}, 2, crash},
+		{"short timeout, forgotten", []nodeKind{brief}, 0, forget},
 		{"on, without the gauge", []nodeKind{oldOn}, 2, crash},
 		{"off, without the gauge", []nodeKind{oldOff}, 2, crash},
 		{"off, with and without the gauge", []nodeKind{oldOff, off}, 2, crash},
@@ -250,6 +250,15 @@ func TestMembersLostEstimatesOnlyIfNoNodeReportsLosses(t *testing.T) {
 		{"on and off", []nodeKind{off, on}, 2, crash},
 		{"on and off, forgotten", []nodeKind{off, on}, 0, forget},
 		{"only the crashed nodes reconnect", []nodeKind{on, on, off, off, off, off}, 2, crash},
+		{"the only node that reconnects restarts", []nodeKind{on, off, off, off, off, off}, 2, func(c *scrapedCluster) {
+			c.crash(4)
+			time.Sleep(20 * time.Second)
+			c.start(4)
+			c.run(5 * time.Minute)
+			c.crash(0, 1, 2)
+			c.run(time.Minute)
+			c.start(0)
+		}},
 		{"only a later node reconnects", []nodeKind{off, off, off, off, off, off, on}, 2, func(c *scrapedCluster) {
 			c.crash(0, 1, 2)
 			c.run(2 * time.Minute)

@@ -293,8 +293,7 @@ type scrapedSeries map[string][]string
 // scrape records a node's metrics for the given step.
 func (s scrapedSeries) scrape(node *memberlist.Memberlist, instance string, step int, startedAt time.Time) {
 	for _, m := range node.Metrics() {
-		isTimestamp := m.Kind == "gauge" && m.Unit == "seconds" && m.Name != reconnectGauge
-		if isTimestamp && m.Value > 0 {
+		if m.Kind == "gauge" && m.Unit == "seconds" && m.Value > 0 {
 			m.Value -= float64(startedAt.Unix()) // time in rule tests starts at the Unix epoch
 		}
 		series := fmt.Sprintf("%s{job=\"web\",instance=%q", m.Name, instance)

@@ -62,21 +62,12 @@ func TestMetricsAreReportedPerNode(t *testing.T) {
 	})
 }
 
-func TestMetricsReportEffectiveReconnectTimeout(t *testing.T) {
+func TestMetricsReportWhetherReconnectingIsOn(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		for name, test := range map[string]struct{ interval, timeout, want time.Duration }{
-			"on":         {time.Second, time.Hour, time.Hour},
-			"off":        {0, time.Hour, 0},
-			"negative":   {-time.Second, time.Hour, 0},
-			"no timeout": {time.Second, 0, time.Minute},
-		} {
-			values := metricValues(c.addNode(name, func(cfg *memberlist.Config) {
-				cfg.ReconnectInterval = test.interval
-				cfg.ReconnectTimeout = test.timeout
-				cfg.GossipToTheDeadTime = time.Minute
-			}))
-			require.Contains(t, values, "reconnect_timeout_seconds")
-			require.Equal(t, test.want.Seconds(), values["reconnect_timeout_seconds"], name)
+		for interval, want := range map[time.Duration]float64{time.Second: 1, 0: 0, -time.Second: 0} {
+			m := c.addNode(interval.String(), func(cfg *memberlist.Config) { cfg.ReconnectInterval = interval })
+			require.Contains(t, metricValues(m), "reconnect_enabled")
+			require.Equal(t, want, metricValues(m)["reconnect_enabled"], interval)
 		}
 	})
 }
