@@ -110,7 +110,7 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 	if firstBadLine > 0 { // the line is not quoted, because it may be a key
 		err = newKindError(ErrMalformed, "invalid peer line %d", firstBadLine)
 	}
-	if !hasHeader && mayBeKeyFile(file.text, list) {
+	if !hasHeader && mayBeKeyFile(file.text, list, firstBadLine > 0) {
 		err = cmp.Or(err, errKeyAsPeersFile)
 		list = nil // dialing such an address would reveal the key
 	}
@@ -140,14 +140,16 @@ var globalUnicastPrefix = netip.MustParsePrefix("2000::/3")
 
 // mayBeKeyFile reports whether text, in which decodePeers has found list, may hold a key in one of
 // the two forms that are also valid in a peers file. Raw bytes can parse as a comment. Eight groups
-// of four hexadecimal digits parse as an IPv6 address, and count as a key only if no node would have
-// that address.
-func mayBeKeyFile(text string, list []savedPeer) bool {
+// of hexadecimal digits parse as an IPv6 address, whether they are a whole key or a line of OpenSSL's
+// text output. They count as a key only if no node would have that address.
+func mayBeKeyFile(text string, list []savedPeer, hasBadLine bool) bool {
 	if len(list) == 0 {
 		return mayBeRawKey(text)
 	}
-	_, err := parseKeys(text)
-	return err == nil && slices.ContainsFunc(list, func(p savedPeer) bool {
+	if _, err := parseKeys(text); err != nil && !hasBadLine {
+		return false
+	}
+	return slices.ContainsFunc(list, func(p savedPeer) bool {
 		ip := p.addr.Addr()
 		return ip.Is6() && !globalUnicastPrefix.Contains(ip) && !ip.IsPrivate() && !ip.IsLoopback()
 	})

@@ -234,6 +234,7 @@ func TestPeersFileWithKeyIsNeitherQuotedNorOverwritten(t *testing.T) {
 		"hex after a comment":  {"# primary\r\n\r\nabcdef0123456789abcdef0123456789\r\n", "invalid peer line 3"},
 		"JSON in UTF-16":       {utf16Text(`["` + key + `"]`), "invalid peer line 1"},
 		"like an address":      {"abcd:ef01:2345:6789:abcd:ef01:2345:6789\n", hasKey},
+		"OpenSSL dump":         {"coefficient:\n    d5:18:c3:ea:f7:80:37:61\n", "invalid peer line 1"},
 		"raw":                  {"ab" + raw, "invalid peer line 1"},
 		"raw like a comment":   {"\x80#" + raw, hasKey},
 		"raw with a line feed": {"# " + raw + "\n", hasKey},
@@ -250,6 +251,7 @@ func TestPeersFileWithKeyIsNeitherQuotedNorOverwritten(t *testing.T) {
 			_, reason, _ := strings.Cut(logged[0], "to another path: ")
 			require.Equal(t, file.reason, strings.TrimSpace(reason))
 			require.Empty(t, lines.containing("abcd:ef01"))
+			require.Empty(t, lines.containing("d5:18"))
 		})
 	}
 }

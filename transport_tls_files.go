@@ -53,7 +53,7 @@ func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), er
 		return nil, errKeyMaterialAsPath
 	}
 	if caFile == "" || (certFile == "") != (keyFile == "") {
-		if looksLikeKeyMaterial(caFile) {
+		if looksLikeKeyMaterial(caFile) { // the error below would quote it
 			return nil, errKeyMaterialAsPath
 		}
 		return nil, fmt.Errorf("%w: certFile is %q, keyFile %q, caFile %q (certificate and key can be in one file)",
