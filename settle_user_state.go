@@ -102,8 +102,8 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
-	// The link may be too slow for the periodic push/pull, to which reconnecting leaves the state, so a
-	// node fetches it after each such return.
+	// The link may be too slow for the periodic push/pull, to which reconnecting leaves the state, so
+	// an earlier fetch does not rule out another one.
 	mayFetch := is.mu.phase == initialStateReceived || (is.mu.phase == initialStateFetched && e.membershipOnly)
 	// The state of a larger group is trusted, or most nodes of a mass join would fetch it again.
 	if revealsCluster && mayFetch && numKnown <= maxStateSources {

@@ -101,11 +101,24 @@ func TestReconnectKeepsSendingUserStateIfPushPullIsRare(t *testing.T) {
 	}
 }
 
-// The restarted nodes do not have seeds, and join only each other. Of two such nodes, the one that
-// is not contacted may take the other's empty state for the cluster's; see WaitSettled.
+// missUpdate lets the nodes in others miss the gossip of an update, so that a delta sync has to repair
+// their views.
+func missUpdate(c *cluster, informed, others []*memberlist.Memberlist) {
+	time.Sleep(5 * time.Second)
+	c.network.Partition(localNodeNames(informed), localNodeNames(others))
+	require.NoError(c.t, informed[0].UpdateNode(0))
+	time.Sleep(time.Second)
+	c.network.Heal()
+}
+
+// The restarted nodes do not have seeds. If two of them join each other, the one that is not contacted
+// may take the other's empty state for the cluster's; see WaitSettled.
 func TestReconnectedProcessWaitsForFirstUserState(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct{ numSurvivors, numRestarted int }{{3, 1}, {1, 1}, {1, 2}} {
+	for _, test := range []struct {
+		numSurvivors, numRestarted int
+		joinEachOther              bool
+	}{{3, 1, false}, {1, 1, false}, {3, 2, false}, {1, 2, true}} {
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				sets := slowTextSets{}
@@ -122,19 +135,23 @@ func TestReconnectedProcessWaitsForFirstUserState(t *testing.T) {
 				for i := range restarted {
 					c.restart(test.numSurvivors+i, sets.attach)
 				}
-				for _, m := range restarted[1:] {
-					joinNode(t, m, restarted[0])
+				if test.joinEachOther {
+					joinNode(t, restarted[1], restarted[0])
 				}
 				isUnsettled := func(m *memberlist.Memberlist) bool {
 					return !m.SettledBy(memberlist.SettleOptions{MinMembers: len(nodes)})
 				}
 
 				waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
+				missUpdate(c, nodes[:test.numSurvivors], restarted)
 				time.Sleep(time.Minute)
 				require.False(t, sets.allHave("a"))
 				require.True(t, slices.ContainsFunc(restarted, isUnsettled))
-				if len(restarted) == 1 { // otherwise the join has counted
-					require.Zero(t, metricValues(restarted[0])["push_pull_last_success_seconds"])
+				if !test.joinEachOther {
+					for _, m := range restarted {
+						require.True(t, isUnsettled(m))
+						require.Zero(t, metricValues(m)["push_pull_last_success_seconds"])
+					}
 				}
 
 				sets.setSlow(false)
