@@ -40,10 +40,11 @@ type initialState struct {
 
 	mu struct {
 		sync.Mutex
-		phase       initialStatePhase
-		numMerging  int             // merges in progress that will call endMerge
-		knownBefore map[string]bool // the members before the node found the rest of the cluster
-		retry       chan struct{}   // ends the backoff of the fetch; nil before the fetch
+		phase         initialStatePhase
+		numMerging    int             // merges in progress that will call endMerge
+		knownBefore   map[string]bool // the members before the node found the rest of the cluster
+		reconnectedBy string          // the last peer that has reconnected the node without the user state
+		retry         chan struct{}   // ends the backoff of the fetch; nil before the fetch
 	}
 }
 
@@ -102,6 +103,9 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
+	if listsPeer && e.membershipOnly {
+		is.mu.reconnectedBy = e.remote[0].Name.clone()
+	}
 	// The link may be too slow for the periodic push/pull, to which reconnecting leaves the state, so
 	// an earlier fetch does not rule out another one.
 	mayFetch := is.mu.phase == initialStateReceived || (is.mu.phase == initialStateFetched && e.membershipOnly)
@@ -214,7 +218,7 @@ func (is *initialState) splitPeers(knownBefore map[string]bool) (discovered, for
 func (is *initialState) fetchFromAny(discovered, former []*Node) (ok bool) {
 	for _, sources := range [][]*Node{discovered, former} {
 		allResponded := true
-		for _, n := range sources[:min(len(sources), maxStateSources)] {
+		for _, n := range is.limitSources(sources) {
 			isWhole, err := is.fetchFrom(n)
 			if err != nil {
 				is.streams.reportFailure(slog.LevelDebug, n, err)
@@ -229,6 +233,19 @@ func (is *initialState) fetchFromAny(discovered, former []*Node) (ok bool) {
 	}
 	numPeers := len(discovered) + len(former)
 	return numPeers > 0 && int(is.engine.view.numLive.Load()) <= numPeers+1
+}
+
+// limitSources returns the first maxStateSources peers and, if it comes later, the peer that has
+// reconnected the local node. If most nodes have restarted, few others may have the user state.
+func (is *initialState) limitSources(peers []*Node) (sources []*Node) {
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	for i, n := range peers {
+		if i < maxStateSources || n.Name == is.mu.reconnectedBy {
+			sources = append(sources, n)
+		}
+	}
+	return sources
 }
 
 // fetchFrom runs a push/pull with n, and reports whether n had the whole user state.

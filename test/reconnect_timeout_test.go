@@ -118,11 +118,12 @@ func TestReconnectedProcessWaitsForFirstUserState(t *testing.T) {
 	for _, test := range []struct {
 		numSurvivors, numRestarted int
 		joinEachOther              bool
-	}{{3, 1, false}, {1, 1, false}, {3, 2, false}, {1, 2, true}} {
+	}{{3, 1, false}, {1, 1, false}, {3, 2, false}, {2, 10, false}, {1, 2, true}} {
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				sets := slowTextSets{}
 				nodes := c.grow(test.numSurvivors+test.numRestarted, sets.attach)
+				time.Sleep(30 * time.Second) // every member has acked by then
 				restarted := nodes[test.numSurvivors:]
 				for _, m := range restarted {
 					require.NoError(t, m.Shutdown())
