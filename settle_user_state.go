@@ -40,11 +40,11 @@ type initialState struct {
 
 	mu struct {
 		sync.Mutex
-		phase         initialStatePhase
-		numMerging    int             // merges in progress that will call endMerge
-		knownBefore   map[string]bool // the members before the node found the rest of the cluster
-		reconnectedBy string          // the last peer that has reconnected the node without the user state
-		retry         chan struct{}   // ends the backoff of the fetch; nil before the fetch
+		phase       initialStatePhase
+		numMerging  int             // merges in progress that will call endMerge
+		knownBefore map[string]bool // the members before the node found the rest of the cluster
+		otherSide   *Node           // the peer of the reconnect that has caused the fetch, or nil
+		retry       chan struct{}   // ends the backoff of the fetch; nil before the fetch
 	}
 }
 
@@ -93,25 +93,27 @@ func (is *initialState) isFetching() bool {
 // it has merged both the records and the user state.
 func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 	numKnown, numListed := e.countMembers()
-	listsPeer := slices.ContainsFunc(e.remote, func(s pushNodeState) bool {
+	// The first peer is the sender (W54), unless admission has removed its entry.
+	firstPeer := slices.IndexFunc(e.remote, func(s pushNodeState) bool {
 		return isMember(s.State) && !s.Name.equals(is.config.Name)
 	})
+	listsPeer := firstPeer >= 0
 	deliversState := listsPeer && e.hasWholeUserState()
 	// If the peer lists at least half as many members again, the local node has missed a part of
 	// the cluster, and so perhaps its state.
-	revealsCluster := listsPeer && (2*numListed >= 3*numKnown || is.isReconnectedWithoutState(e))
+	revealsCluster := listsPeer && 2*numListed >= 3*numKnown
+	mustFetch := listsPeer && e.membershipOnly && is.fetchesAfterReconnect(e, e.remote[firstPeer].Name)
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
-	if listsPeer && e.membershipOnly {
-		is.mu.reconnectedBy = e.remote[0].Name.clone()
-	}
-	// The link may be too slow for the periodic push/pull, to which reconnecting leaves the state, so
-	// an earlier fetch does not rule out another one.
-	mayFetch := is.mu.phase == initialStateReceived || (is.mu.phase == initialStateFetched && e.membershipOnly)
 	// The state of a larger group is trusted, or most nodes of a mass join would fetch it again.
-	if revealsCluster && mayFetch && numKnown <= maxStateSources {
+	if revealsCluster && is.mu.phase == initialStateReceived && numKnown <= maxStateSources {
 		is.mu.phase = initialStateMissing
+	}
+	if mustFetch && is.mu.phase != initialStateFetching {
+		is.mu.phase = initialStateMissing
+		s := &e.remote[firstPeer]
+		is.mu.otherSide = newNode(s.Name.clone(), s.Addr, s.Port, nil, s.Vsn, s.State)
 	}
 	// The exchange shows that streams work again. It does not replace the fetch, because the peer
 	// may have restarted together with the local node.
@@ -120,21 +122,22 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 		retry := is.mu.retry
 		return func() { trySignal(retry) }
 	}
-	if is.mu.phase != initialStateMissing || !(deliversState || revealsCluster) {
+	if is.mu.phase != initialStateMissing || !(deliversState || revealsCluster || mustFetch) {
 		return func() {}
 	}
 	is.mu.numMerging++
 	return func() { is.endMerge(e, deliversState) }
 }
 
-// isReconnectedWithoutState reports whether a node that the local node has never known brings it back
-// into the cluster with the member list only. The local node has then restarted, and that peer may be
-// the only one with the user state, however few members it lists.
-func (is *initialState) isReconnectedWithoutState(e *stateExchange) (isReconnected bool) {
-	if e.membershipOnly {
-		is.engine.read(func(q coreQueries, now instant) { isReconnected = !q.hasRecordOf(now, e.remote[0].Name) })
-	}
-	return isReconnected
+// fetchesAfterReconnect reports whether the local node fetches the user state after the exchange e
+// has restored only the membership. One side has to, because the link may be too slow for the
+// periodic push/pull, and seeds are no longer joined once they are members. The larger side would
+// crowd the link, so it fetches only if it has never known the peer, and so may have restarted.
+func (is *initialState) fetchesAfterReconnect(e *stateExchange, peer borrowedString) bool {
+	var knowsPeer bool
+	is.engine.read(func(q coreQueries, now instant) { knowsPeer = q.hasRecordOf(now, peer) })
+	numKnown, numListed := e.countMembers()
+	return numKnown <= numListed || !knowsPeer
 }
 
 // endMerge records the end of a merge that has delivered the missing state, or has shown that the
@@ -170,22 +173,27 @@ func (is *initialState) startFetch() {
 	is.mu.knownBefore = nil
 	retry := make(chan struct{}, 1)
 	is.mu.retry = retry
-	is.tasks.start(func() { is.fetch(knownBefore, retry) })
+	otherSide := is.mu.otherSide
+	is.mu.otherSide = nil
+	is.tasks.start(func() { is.fetch(knownBefore, otherSide, retry) })
 }
 
 // fetch gets the user state from a newly discovered member, retrying until it succeeds. The members
 // in knownBefore may have restarted together with the local node, so they are not good sources.
 // If there are only a few of them, they are given the state afterward.
-func (is *initialState) fetch(knownBefore map[string]bool, retry <-chan struct{}) {
+func (is *initialState) fetch(knownBefore map[string]bool, otherSide *Node, retry <-chan struct{}) {
 	backoff := is.config.gossipPeriod()
-	discovered, former := is.splitPeers(knownBefore)
+	discovered, former := is.splitPeers(knownBefore, otherSide)
+	if len(discovered) == 0 && otherSide != nil { // it has not refuted its death yet
+		discovered = []*Node{otherSide}
+	}
 	for !is.fetchFromAny(discovered, former) {
 		closesWithin(is.lifecycle.ctx, retry, backoff)
 		if is.lifecycle.isShutdown() {
 			return
 		}
 		backoff = min(2*backoff, max(is.config.PushPullInterval, is.config.TCPTimeout))
-		discovered, former = is.splitPeers(knownBefore)
+		discovered, former = is.splitPeers(knownBefore, otherSide)
 	}
 	is.mu.Lock()
 	is.mu.phase = initialStateFetched
@@ -198,11 +206,15 @@ func (is *initialState) fetch(knownBefore map[string]bool, retry <-chan struct{}
 }
 
 // splitPeers returns the other members in random order, divided by whether they were known before.
-func (is *initialState) splitPeers(knownBefore map[string]bool) (discovered, former []*Node) {
+// otherSide, which may be nil, comes first, because few other members may have the user state if most
+// have restarted.
+func (is *initialState) splitPeers(knownBefore map[string]bool, otherSide *Node) (discovered, former []*Node) {
 	members := is.engine.members()
 	for _, i := range is.random.Perm(len(members)) {
 		switch n := members[i]; {
 		case n.Name == is.config.Name:
+		case otherSide != nil && n.Name == otherSide.Name:
+			discovered = slices.Insert(discovered, 0, n)
 		case knownBefore[n.Name]:
 			former = append(former, n)
 		default:
@@ -218,7 +230,7 @@ func (is *initialState) splitPeers(knownBefore map[string]bool) (discovered, for
 func (is *initialState) fetchFromAny(discovered, former []*Node) (ok bool) {
 	for _, sources := range [][]*Node{discovered, former} {
 		allResponded := true
-		for _, n := range is.limitSources(sources) {
+		for _, n := range sources[:min(len(sources), maxStateSources)] {
 			isWhole, err := is.fetchFrom(n)
 			if err != nil {
 				is.streams.reportFailure(slog.LevelDebug, n, err)
@@ -233,19 +245,6 @@ func (is *initialState) fetchFromAny(discovered, former []*Node) (ok bool) {
 	}
 	numPeers := len(discovered) + len(former)
 	return numPeers > 0 && int(is.engine.view.numLive.Load()) <= numPeers+1
-}
-
-// limitSources returns the first maxStateSources peers and, if it comes later, the peer that has
-// reconnected the local node. If most nodes have restarted, few others may have the user state.
-func (is *initialState) limitSources(peers []*Node) (sources []*Node) {
-	is.mu.Lock()
-	defer is.mu.Unlock()
-	for i, n := range peers {
-		if i < maxStateSources || n.Name == is.mu.reconnectedBy {
-			sources = append(sources, n)
-		}
-	}
-	return sources
 }
 
 // fetchFrom runs a push/pull with n, and reports whether n had the whole user state.

@@ -1,11 +1,14 @@
 package test
 
 // This file tests reconnecting after one of its push/pulls has timed out. A slow LocalState causes
-// the timeouts here; compare/interop/slowlink has the tests with a slow link.
+// most timeouts here; compare/interop/slowlink has the tests in which streams share a slow link.
 
 import (
 	"fmt"
+	"net"
+	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -82,6 +85,26 @@ func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
 		writeDuringPartition(c, sets, "c", "d")
 		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
 		waitUntil(t, time.Second, "the user state follows", func() bool { return sets.allHave("c", "d") })
+	})
+}
+
+// One user state takes 15 s between the two halves, so the periodic push/pull cannot carry it across.
+func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		isLeft := func(addr net.Addr) bool { return netip.MustParseAddrPort(addr.String()).Port() <= 2 }
+		nodes := c.grow(4, sets.attach, noCompression, wrapDialedConns(func(conn net.Conn) net.Conn {
+			if isLeft(conn.LocalAddr()) == isLeft(conn.RemoteAddr()) {
+				return conn
+			}
+			return slowConn{conn, new(atomic.Pointer[string])}
+		}))
+		c.network.SetLatency(time.Millisecond, 0)
+		left := strings.Repeat("a", 240_000)
+		right := strings.Repeat("b", 240_000)
+		writeDuringPartition(c, sets, left, right)
+		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
+		waitUntil(t, 5*time.Minute, "the user state follows", func() bool { return sets.allHave(left, right) })
 	})
 }
 
