@@ -89,13 +89,14 @@ func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
 }
 
 // One user state takes 15 s between the two halves, so the periodic push/pull cannot carry it across.
+// It takes 5 s within a half, so a node that fetched from its own half would miss the next reconnect.
 func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
 		isLeft := func(addr net.Addr) bool { return netip.MustParseAddrPort(addr.String()).Port() <= 2 }
 		nodes := c.grow(4, sets.attach, noCompression, wrapDialedConns(func(conn net.Conn) net.Conn {
 			if isLeft(conn.LocalAddr()) == isLeft(conn.RemoteAddr()) {
-				return conn
+				return slowUploadConn{conn}
 			}
 			return slowConn{conn, new(atomic.Pointer[string])}
 		}))
