@@ -4,8 +4,12 @@ package memberlist
 // A join delivers that state along with the members. However, a node that restarts without joining
 // is found by its former peers, and learns the members from gossip, a delta sync or a push/pull
 // that omits the user state. It then fetches that state with a push/pull.
+//
+// The same fetch refreshes the state of a node whose partition has healed without the user state.
+// That node already has a state, so a refresh does not affect settling.
 
 import (
+	"cmp"
 	"log/slog"
 	"slices"
 	"sync"
@@ -27,7 +31,7 @@ const (
 	initialStateReceived
 
 	// initialStateFetching and initialStateFetched are the phases of a fetch. A node fetches again
-	// only after it has been reconnected without the user state.
+	// only if an unknown peer reconnects it without the user state.
 	initialStateFetching
 	initialStateFetched
 )
@@ -40,11 +44,12 @@ type initialState struct {
 
 	mu struct {
 		sync.Mutex
-		phase       initialStatePhase
-		numMerging  int             // merges in progress that will call endMerge
-		knownBefore map[string]bool // the members before the node found the rest of the cluster
-		otherSide   *Node           // the peer of the reconnect that has caused the fetch, or nil
-		retry       chan struct{}   // ends the backoff of the fetch; nil before the fetch
+		phase        initialStatePhase
+		numMerging   int             // merges in progress that will call endMerge
+		knownBefore  map[string]bool // the members before the node found the rest of the cluster
+		otherSide    *Node           // the peer of the reconnect that has caused the fetch, or nil
+		isRefreshing bool            // a refresh is running
+		retry        chan struct{}   // ends the backoff of the fetch; nil before the fetch
 	}
 }
 
@@ -79,6 +84,11 @@ func (is *initialState) request() (received bool) {
 	if is.mu.phase == initialStateMissing && is.mu.numMerging == 0 {
 		is.startFetch()
 	}
+	return is.hasState()
+}
+
+// hasState reports whether the node has received the user state. The caller must hold is.mu.
+func (is *initialState) hasState() bool {
 	return is.mu.phase == initialStateReceived || is.mu.phase == initialStateFetched
 }
 
@@ -102,7 +112,12 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 	// If the peer lists at least half as many members again, the local node has missed a part of
 	// the cluster, and so perhaps its state.
 	revealsCluster := listsPeer && 2*numListed >= 3*numKnown
-	mustFetch := listsPeer && e.membershipOnly && is.fetchesAfterReconnect(e, e.remote[firstPeer].Name)
+	var otherSide *Node // set if a reconnect has restored only the membership
+	if listsPeer && e.membershipOnly {
+		s := &e.remote[firstPeer]
+		otherSide = newNode(s.Name.clone(), s.Addr, s.Port, nil, s.Vsn, s.State)
+	}
+	mayHaveRestarted := otherSide != nil && !is.hasRecordOf(otherSide)
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
@@ -110,10 +125,12 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 	if revealsCluster && is.mu.phase == initialStateReceived && numKnown <= maxStateSources {
 		is.mu.phase = initialStateMissing
 	}
-	if mustFetch && is.mu.phase != initialStateFetching {
+	if mayHaveRestarted && is.hasState() {
 		is.mu.phase = initialStateMissing
-		s := &e.remote[firstPeer]
-		is.mu.otherSide = newNode(s.Name.clone(), s.Addr, s.Port, nil, s.Vsn, s.State)
+	}
+	// The larger side does not refresh, because its many fetches would crowd the link.
+	if otherSide != nil && is.hasState() && numKnown <= numListed {
+		return func() { is.startRefresh(e.knownMembers(), otherSide) }
 	}
 	// The exchange shows that streams work again. It does not replace the fetch, because the peer
 	// may have restarted together with the local node.
@@ -122,22 +139,18 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 		retry := is.mu.retry
 		return func() { trySignal(retry) }
 	}
-	if is.mu.phase != initialStateMissing || !(deliversState || revealsCluster || mustFetch) {
+	if is.mu.phase != initialStateMissing || !(deliversState || revealsCluster || otherSide != nil) {
 		return func() {}
 	}
+	is.mu.otherSide = cmp.Or(otherSide, is.mu.otherSide)
 	is.mu.numMerging++
 	return func() { is.endMerge(e, deliversState) }
 }
 
-// fetchesAfterReconnect reports whether the local node fetches the user state after the exchange e
-// has restored only the membership. One side has to, because the link may be too slow for the
-// periodic push/pull, and seeds are no longer joined once they are members. The larger side would
-// crowd the link, so it fetches only if it has never known the peer, and so may have restarted.
-func (is *initialState) fetchesAfterReconnect(e *stateExchange, peer borrowedString) bool {
-	var knowsPeer bool
-	is.engine.read(func(q coreQueries, now instant) { knowsPeer = q.hasRecordOf(now, peer) })
-	numKnown, numListed := e.countMembers()
-	return numKnown <= numListed || !knowsPeer
+// hasRecordOf reports whether the local node knows n, as a member or from a tombstone.
+func (is *initialState) hasRecordOf(n *Node) (found bool) {
+	is.engine.read(func(q coreQueries, now instant) { found = q.hasRecordOf(now, borrow(n.Name)) })
+	return found
 }
 
 // endMerge records the end of a merge that has delivered the missing state, or has shown that the
@@ -155,10 +168,7 @@ func (is *initialState) endMerge(e *stateExchange, deliveredState bool) {
 		return
 	}
 	is.mu.phase = initialStateMissing
-	is.mu.knownBefore = make(map[string]bool)
-	for _, r := range e.local {
-		is.mu.knownBefore[r.node.Name] = isMember(r.node.State)
-	}
+	is.mu.knownBefore = e.knownMembers()
 	// With hashicorp/memberlist, a member list always comes with the sender's user state. More than
 	// that is fetched only if the application asks whether the node has settled.
 	if !e.carriesUserState() {
@@ -175,13 +185,31 @@ func (is *initialState) startFetch() {
 	is.mu.retry = retry
 	otherSide := is.mu.otherSide
 	is.mu.otherSide = nil
-	is.tasks.start(func() { is.fetch(knownBefore, otherSide, retry) })
+	is.tasks.start(func() {
+		is.fetch(knownBefore, otherSide, retry, func() { is.mu.phase = initialStateFetched })
+	})
+}
+
+// startRefresh starts to fetch the user state of the other side of a partition, unless a refresh is
+// running. The link may be too slow for the periodic push/pull, which does not get overtime, and the
+// seeds are no longer joined once they are members.
+func (is *initialState) startRefresh(knownBefore map[string]bool, otherSide *Node) {
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	if is.mu.isRefreshing || is.config.effectiveDelegate() == nil {
+		return
+	}
+	is.mu.isRefreshing = true
+	is.tasks.start(func() {
+		is.fetch(knownBefore, otherSide, nil, func() { is.mu.isRefreshing = false })
+	})
 }
 
 // fetch gets the user state from a newly discovered member, retrying until it succeeds. The members
 // in knownBefore may have restarted together with the local node, so they are not good sources.
-// If there are only a few of them, they are given the state afterward.
-func (is *initialState) fetch(knownBefore map[string]bool, otherSide *Node, retry <-chan struct{}) {
+// If there are only a few of them, they are given the state afterward. fetch calls succeeded
+// before that, with is.mu held.
+func (is *initialState) fetch(knownBefore map[string]bool, otherSide *Node, retry <-chan struct{}, succeeded func()) {
 	backoff := is.config.gossipPeriod()
 	discovered, former := is.splitPeers(knownBefore, otherSide)
 	if len(discovered) == 0 && otherSide != nil { // it has not refuted its death yet
@@ -196,7 +224,7 @@ func (is *initialState) fetch(knownBefore map[string]bool, otherSide *Node, retr
 		discovered, former = is.splitPeers(knownBefore, otherSide)
 	}
 	is.mu.Lock()
-	is.mu.phase = initialStateFetched
+	succeeded()
 	is.mu.Unlock()
 	if len(former) <= maxStateSources {
 		for _, n := range former {
@@ -267,6 +295,15 @@ func (e *stateExchange) hasWholeUserState() bool {
 	}
 	numKnown, numListed := e.countMembers()
 	return 2*numListed > numKnown
+}
+
+// knownMembers returns the set of the members' names in the local snapshot.
+func (e *stateExchange) knownMembers() map[string]bool {
+	known := make(map[string]bool, len(e.local))
+	for _, r := range e.local {
+		known[r.node.Name] = isMember(r.node.State)
+	}
+	return known
 }
 
 // countKnown returns the number of members in the local snapshot.

@@ -109,6 +109,23 @@ func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
 	})
 }
 
+// A node that is fetching the other side's user state still has a state of its own to offer.
+func TestReconnectDoesNotUnsettleNodeOrItsJoiner(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		nodes := c.grow(2, sets.attach)
+		c.network.Partition([]string{"n1"}, []string{"n2"})
+		time.Sleep(90 * time.Second)
+		sets["n2"].isSlow.Store(true)
+		c.network.Heal()
+		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
+
+		joiner := c.addNode("joiner", sets.attach)
+		joinNode(t, joiner, nodes[0])
+		waitUntil(t, time.Minute, "both settle", func() bool { return nodes[0].Settled() && joiner.Settled() })
+	})
+}
+
 // Without a frequent periodic push/pull, only reconnecting repairs the user state.
 func TestReconnectKeepsSendingUserStateIfPushPullIsRare(t *testing.T) {
 	t.Parallel()
