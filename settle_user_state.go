@@ -110,8 +110,8 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 	listsPeer := firstPeer >= 0
 	deliversState := listsPeer && e.hasWholeUserState()
 	// If the peer lists at least half as many members again, the local node has missed a part of
-	// the cluster, and so perhaps its state.
-	revealsCluster := listsPeer && 2*numListed >= 3*numKnown
+	// the cluster, and so perhaps its state. That is expected after a reconnect without the state.
+	revealsCluster := listsPeer && !e.membershipOnly && 2*numListed >= 3*numKnown
 	var otherSide *Node // set if a reconnect has restored only the membership
 	if listsPeer && e.membershipOnly {
 		s := &e.remote[firstPeer]

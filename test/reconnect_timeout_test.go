@@ -113,10 +113,11 @@ func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
 func TestReconnectDoesNotUnsettleNodeOrItsJoiner(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
-		nodes := c.grow(2, sets.attach)
-		c.network.Partition([]string{"n1"}, []string{"n2"})
+		nodes := c.grow(3, sets.attach)
+		c.network.Partition([]string{"n1"}, []string{"n2", "n3"})
 		time.Sleep(90 * time.Second)
 		sets["n2"].isSlow.Store(true)
+		sets["n3"].isSlow.Store(true)
 		c.network.Heal()
 		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
 
