@@ -140,8 +140,8 @@ var globalUnicastPrefix = netip.MustParsePrefix("2000::/3")
 
 // mayBeKeyFile reports whether text, in which decodePeers has found list, may hold a key in one of
 // the two forms that are also valid in a peers file. Raw bytes can parse as a comment. Eight groups
-// of hexadecimal digits parse as an IPv6 address, whether they are a whole key or a line of OpenSSL's
-// text output. They count as a key only if no node would have that address.
+// of hexadecimal digits parse as an IPv6 address, whether they are a whole key or a line of
+// OpenSSL's text output. They count as a key only if no node would have that address.
 func mayBeKeyFile(text string, list []savedPeer, hasBadLine bool) bool {
 	if len(list) == 0 {
 		return mayBeRawKey(text)

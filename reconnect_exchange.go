@@ -1,8 +1,8 @@
 package memberlist
 
 // This file runs the streams of reconnecting, for which reconnect.go chooses the time and the peer.
-// A lost node that has acked passes through three steps: verify that it still belongs to the cluster,
-// let the delegates admit it if it may be a new process, and exchange state with it.
+// A lost node that has acked passes through three steps: verify that it still belongs to the
+// cluster, let the delegates admit it if it may be a new process, and exchange state with it.
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 	"slices"
 )
 
-// reconnect brings back a lost node that has acked. It does not send any record or user state before
-// the last step, because a node that receives records adds them as members.
+// reconnect brings back a lost node that has acked. It does not send any record or user state
+// before the last step, because a node that receives records adds them as members.
 func (sm *streamManager) reconnect(t streamTask) {
 	ctx := sm.lifecycle.ctx
 	n := t.node
@@ -42,9 +42,9 @@ var (
 	errSelfNotListed = errors.New("the peer does not list itself")
 )
 
-// verifyLostNode returns errOtherCluster if the name and address of n have passed to another cluster.
-// Otherwise it returns what the delegates have to judge. That is nil if the application has no such
-// delegate, or if n lists the local node and so has already been in its cluster.
+// verifyLostNode returns errOtherCluster if the name and address of n have passed to another
+// cluster. Otherwise it returns what the delegates have to judge. That is nil if the application
+// has no such delegate, or if n lists the local node and so has already been in its cluster.
 func (sm *streamManager) verifyLostNode(ctx context.Context, n *Node) (candidate *rejoinCandidate, err error) {
 	hasDelegate := sm.config.effectiveMerge() != nil || sm.config.effectiveAlive() != nil
 	if sm.config.enforcesLabel() && !hasDelegate {

@@ -191,8 +191,8 @@ func (is *initialState) startFetch() {
 }
 
 // startRefresh starts to fetch the user state of the other side of a partition, unless a refresh is
-// running. The link may be too slow for the periodic push/pull, which does not get overtime, and the
-// seeds are no longer joined once they are members.
+// running. The link may be too slow for the periodic push/pull, which does not get overtime, and
+// the seeds are no longer joined once they are members.
 func (is *initialState) startRefresh(knownBefore map[string]bool, otherSide *Node) {
 	is.mu.Lock()
 	defer is.mu.Unlock()
@@ -234,8 +234,8 @@ func (is *initialState) fetch(knownBefore map[string]bool, otherSide *Node, retr
 }
 
 // splitPeers returns the other members in random order, divided by whether they were known before.
-// otherSide, which may be nil, comes first, because few other members may have the user state if most
-// have restarted.
+// otherSide, which may be nil, comes first, because few other members may have the user state if
+// most have restarted.
 func (is *initialState) splitPeers(knownBefore map[string]bool, otherSide *Node) (discovered, former []*Node) {
 	members := is.engine.members()
 	for _, i := range is.random.Perm(len(members)) {

@@ -57,8 +57,8 @@ func (sets slowTextSets) allHave(texts ...string) bool {
 	return true
 }
 
-// writeDuringPartition separates the two halves of four nodes for 90 s, during which each half writes
-// one of the texts.
+// writeDuringPartition separates the two halves of four nodes for 90 s, during which each half
+// writes one of the texts.
 func writeDuringPartition(c *cluster, sets slowTextSets, left, right string) {
 	c.network.Partition([]string{"n1", "n2"}, []string{"n3", "n4"})
 	time.Sleep(90 * time.Second)
@@ -88,8 +88,9 @@ func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
 	})
 }
 
-// One user state takes 15 s between the two halves, so the periodic push/pull cannot carry it across.
-// It takes 5 s within a half, so a node that fetched from its own half would miss the next reconnect.
+// One user state takes 15 s between the two halves, so the periodic push/pull cannot carry it
+// across. It takes 5 s within a half, so a node that fetched from its own half would miss the next
+// reconnect.
 func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
@@ -143,8 +144,8 @@ func TestReconnectKeepsSendingUserStateIfPushPullIsRare(t *testing.T) {
 	}
 }
 
-// missUpdate lets the nodes in others miss the gossip of an update, so that a delta sync has to repair
-// their views.
+// missUpdate lets the nodes in others miss the gossip of an update, so that a delta sync has to
+// repair their views.
 func missUpdate(c *cluster, informed, others []*memberlist.Memberlist) {
 	time.Sleep(5 * time.Second)
 	c.network.Partition(localNodeNames(informed), localNodeNames(others))
@@ -153,8 +154,8 @@ func missUpdate(c *cluster, informed, others []*memberlist.Memberlist) {
 	c.network.Heal()
 }
 
-// The restarted nodes do not have seeds. If two of them join each other, the one that is not contacted
-// may take the other's empty state for the cluster's; see WaitSettled.
+// The restarted nodes do not have seeds. If two of them join each other, the one that is not
+// contacted may take the other's empty state for the cluster's; see WaitSettled.
 func TestReconnectedProcessWaitsForFirstUserState(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

@@ -52,9 +52,9 @@ func TestDoctorReadsJournalsDespiteDeadMember(t *testing.T) {
 // checksByName holds the results of doctor's direct checks.
 type checksByName map[string]*checkedNode
 
-// diagnoseScenario returns the findings for the journals and checks that setUp supplies, because the
-// nodes of a testNetwork share one host and lack TLS. The members a, b, c and x are at 10.0.0.1 to
-// 10.0.0.4.
+// diagnoseScenario returns the findings for the journals and checks that setUp supplies, because
+// the nodes of a testNetwork share one host and lack TLS. The members a, b, c and x are at 10.0.0.1
+// to 10.0.0.4.
 func diagnoseScenario(setUp func(scenario, checksByName)) []finding {
 	s, m, pass := newScenario("a", "b", "c", "x"), make(checksByName), new(passResult)
 	for i, name := range sortedKeys(s) {

@@ -25,8 +25,8 @@ const (
 	bandwidth = 250_000 // bits per second on the link of slowNode
 )
 
-// bitSet is a delegate whose user state is a set of eight bits, which is padded to size bytes unless
-// it is empty.
+// bitSet is a delegate whose user state is a set of eight bits, which is padded to size bytes
+// unless it is empty.
 type bitSet struct {
 	node.NoDelegate
 	size int
