@@ -13,7 +13,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "0e430a7ebf7ad0fe9987778025ba7f11627f9d18"
+const LatestRelease = "ddd7c6d38592365f3cb51464f716aaf17fc461cf"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"
