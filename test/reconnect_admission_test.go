@@ -205,3 +205,73 @@ func TestReconnectAllowsShutdownFromMergeDelegate(t *testing.T) {
 		require.Equal(t, 1, restarted.NumMembers())
 	})
 }
+
+func acceptAll(*memberlist.Node) error { return nil }
+
+// restartWithStranger restarts the crashed last node, and joins it to a node that the other members
+// have never known before they can find it.
+func (c *cluster) restartWithStranger(options ...option) {
+	last := len(c.nodes) - 1
+	time.Sleep(time.Minute) // the members no longer gossip to the dead node
+	c.network.Partition(localNodeNames(c.nodes[:last]))
+	joinNode(c.t, c.restart(last, options...), c.addNode("stranger", options...))
+	c.network.Heal()
+}
+
+// A delegate that accepts a process does not prove that the process belongs to the cluster.
+func TestReconnectWithDelegateKeepsClustersWithoutLabelSeparate(t *testing.T) {
+	t.Parallel()
+	for delegate, withRule := range admissionDelegates {
+		t.Run(delegate, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				c.grow(3, withRule(acceptAll))
+				c.crashLast()
+				c.restartWithStranger()
+				time.Sleep(time.Minute)
+				require.Equal(t, []string{"n1", "n2"}, memberNames(c.nodes[0]))
+				require.Equal(t, []string{"n3", "stranger"}, memberNames(c.nodes[2]))
+			})
+		})
+	}
+}
+
+func TestReconnectWithDelegateTakesLabelAsProofOfCluster(t *testing.T) {
+	t.Parallel()
+	label := func(cfg *memberlist.Config) { cfg.Label = "shop" }
+	for delegate, withRule := range admissionDelegates {
+		t.Run(delegate, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				c.grow(3, label, withRule(acceptAll))
+				c.crashLast()
+				c.restartWithStranger(label)
+				waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(c.nodes) })
+			})
+		})
+	}
+}
+
+// A MergeDelegate that rejects duplicate IDs, as Consul's does, would otherwise keep out a restarted
+// seed that has seen a name conflict.
+func TestReconnectShowsEachNameOnceToMergeDelegate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var shown recorder
+		label := func(cfg *memberlist.Config) { cfg.Label = "shop" }
+		nodes := c.grow(2, label, withMergeRule(func(n *memberlist.Node) error {
+			shown.record(n.Name)
+			return nil
+		}))
+		c.crashLast()
+		time.Sleep(time.Minute)
+		c.network.Partition([]string{"n1"})
+		seed := c.restart(1, label)
+		for range 2 {
+			joinNode(t, c.addNode("twin", label), seed)
+		}
+		time.Sleep(20 * time.Second)
+		shown.take()
+
+		c.network.Heal()
+		waitUntil(t, time.Minute, "the seed is back", func() bool { return nodes[0].Member("n2") != nil })
+		require.ElementsMatch(t, []string{"n2", "twin"}, shown.all())
+	})
+}
