@@ -19,7 +19,7 @@ SEED     := $(shell date +%s)
 .PHONY: help compare compare-frontier compare-scale compare-data compare-backlog compare-profiles hostile
 .PHONY: search search-ci
 .PHONY: bench-quick bench-compare bench-against bench-idle profile
-.PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
+.PHONY: kernel-quick kernel kernel-busy real-hosts why serf-suite program-suites
 
 help: ## list the targets; those marked * write to results/
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' Makefile
@@ -27,7 +27,7 @@ help: ## list the targets; those marked * write to results/
 # Recording the measurements page. A command that finds a failure still writes its results, so the
 # commands after it run too, and the failure appears on the page.
 
-record: ## * record every table of the measurements page, and generate it; takes two hours and needs root
+record: ## * record every table of the measurements page, and generate it; takes 2.5 hours and needs root
 	$(MAKE) -j1 -k SEED=$(SEED) record-real record-simulated page
 
 record-simulated: ## * the part of record that runs in virtual time, and tolerates other load
@@ -35,10 +35,10 @@ record-simulated: ## * the part of record that runs in virtual time, and tolerat
 		status=$$?; $(MAKE) search FIRST=$(SEED) N=600 FLAGS='-out results' && exit $$status
 
 record-real: ## * the part of record that needs an otherwise idle machine, and root
-	@for program in ip nft setsid strace; do \
+	@for program in ip nft setsid strace taskset; do \
 		command -v $$program >/dev/null || { echo "command $$program not found"; exit 1; }; \
 	done
-	$(MAKE) -j1 -k SEED=$(SEED) bench-quick bench-idle hostile kernel-quick real-hosts
+	$(MAKE) -j1 -k SEED=$(SEED) bench-quick bench-idle hostile kernel-quick kernel-busy real-hosts
 
 page: ## generate docs/reference/measurements.md and the figures in the README from results/
 	$(GO) run ./cmd/page
@@ -102,6 +102,9 @@ kernel-quick: ## * processes under real faults; takes 12 minutes and needs root
 
 kernel: ## * kernel-quick with more faults; takes an hour
 	$(GO) run ./kernel/cmd/kernel -seed $(SEED) -out results
+
+kernel-busy: ## * a crash while the CPUs of all nodes are overloaded; takes 36 minutes and needs root
+	$(GO) run ./kernel/cmd/busy -seed $(SEED) -out results
 
 real-hosts: ## * lost hosts and rolling restarts with real ckit and dskit; takes 15 minutes and needs root
 	cd hosts && $(GO) test -count=1 -v -timeout 30m . -out ../results

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"syscall"
 )
 
@@ -51,8 +52,9 @@ func runAs[Spec any](run func(Spec) error) error {
 }
 
 // childCommand returns a command that runs a child process in a network namespace. The child is
-// killed when this process exits for any reason.
-func childCommand(namespace, role string, spec any) (*exec.Cmd, error) {
+// killed when this process exits for any reason. The optional wrapper is a command, such as
+// taskset, that replaces itself with the child.
+func childCommand(namespace, role string, spec any, wrapper ...string) (*exec.Cmd, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -61,7 +63,8 @@ func childCommand(namespace, role string, spec any) (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
-	command := exec.Command("ip", "netns", "exec", namespace, self, role, string(text))
+	args := slices.Concat([]string{"netns", "exec", namespace}, wrapper, []string{self, role, string(text)})
+	command := exec.Command("ip", args...)
 	command.Stderr = os.Stderr
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return command, nil

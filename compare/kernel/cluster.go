@@ -34,7 +34,8 @@ type Cluster struct {
 	victims   []int      // the nodes that the current fault affects; written with mu held
 
 	mu       sync.Mutex
-	firstErr error // the first error of the test setup or of a process
+	firstErr error     // the first error of the test setup or of a process
+	cpuWaits []float64 // the waits for a CPU that busy processes have reported, in seconds
 }
 
 // clusterSpec configures a cluster.
@@ -44,6 +45,7 @@ type clusterSpec struct {
 	numTheirs int        // how many nodes, counted from the last, run hashicorp/memberlist
 	rand      *rand.Rand // seeded so that all clusters of a schedule get the same faults
 	logs      io.Writer  // may be nil
+	wrapper   []string   // the command through which each process is started; may be empty
 
 	// newRejoinLoop returns the rejoin loop of a new process. If it is nil, nodes do not rejoin.
 	newRejoinLoop func() rejoinLoop
@@ -197,7 +199,7 @@ func (c *Cluster) start(nodes ...int) {
 }
 
 func (c *Cluster) launch(p *process, namespace string, spec nodeSpec) (output io.Reader, err error) {
-	if p.command, err = childCommand(namespace, nodeRole, spec); err != nil {
+	if p.command, err = childCommand(namespace, nodeRole, spec, c.wrapper...); err != nil {
 		return nil, err
 	}
 	if c.logs != nil {
@@ -224,6 +226,8 @@ func (c *Cluster) readOutput(node int, p *process, output io.Reader) {
 		case p.isExitExpected():
 		case line.Usage != nil:
 			p.responses <- line
+		case line.CPUWait != nil:
+			c.recordCPUWait(*line.CPUWait)
 		default:
 			c.recordEvent(node, line.Member, line.Address)
 		}

@@ -5,5 +5,6 @@
 // hashicorp/memberlist whose nodes rejoin their seeds periodically, as many applications do.
 //
 // The package requires Linux, root, and the ip and nft commands; see [CheckRequirements]. The fault
-// schedules are in schedule.go.
+// schedules are in schedule.go. [RunBusy] is a separate experiment, which overloads the CPUs of all
+// nodes and also requires taskset.
 package kernel

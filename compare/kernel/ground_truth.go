@@ -39,10 +39,11 @@ type groundTruth struct {
 
 // nodeState is the true state of a node, together with its view of the cluster.
 type nodeState struct {
-	address      string            // empty if the node has no process
-	runningSince time.Time         // zero if the process is not running or is stopped
-	killedAt     time.Time         // zero if not killed, or once the death has been reported
-	view         map[string]string // member addresses by name, according to the node's events
+	address      string               // empty if the node has no process
+	runningSince time.Time            // zero if the process is not running or is stopped
+	killedAt     time.Time            // zero if not killed, or once the death has been reported
+	view         map[string]string    // member addresses by name, according to the node's events
+	removedAt    map[string]time.Time // when the node last removed each member, by name
 }
 
 func newGroundTruth(size int) *groundTruth {
@@ -81,6 +82,7 @@ func (a *groundTruth) setState(node int, to nodeState) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	to.view = map[string]string{}
+	to.removedAt = map[string]time.Time{}
 	a.nodes[node] = to
 	a.updateConvergence()
 }
@@ -110,6 +112,7 @@ func (a *groundTruth) recordEvent(observer int, member, address string) {
 		}
 		a.deathReports[member][observer] = true
 		delete(view, member)
+		a.nodes[observer].removedAt[member] = time.Now()
 	}
 	a.updateConvergence()
 }
@@ -174,6 +177,23 @@ func (a *groundTruth) detectionStats() (falsePositives []FalsePositive, detectio
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.falsePositives, a.detectionTimes
+}
+
+// removalStats returns how many nodes list the subject, and the last time that a node removed it.
+// Killed nodes do not count, because their state is empty.
+func (a *groundTruth) removalStats(subject int) (numListing int, lastRemovedAt time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	name := nodeName(subject)
+	for _, observer := range a.nodes {
+		if observer.view[name] != "" {
+			numListing++
+		}
+		if at := observer.removedAt[name]; at.After(lastRemovedAt) {
+			lastRemovedAt = at
+		}
+	}
+	return numListing, lastRemovedAt
 }
 
 // checkMembers returns an error if the observer's member list disagrees with its events.

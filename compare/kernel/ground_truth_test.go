@@ -2,7 +2,8 @@
 
 package kernel
 
-// This file tests which reports of a death count as false positives, and so miss a goal.
+// This file tests which reports of a death count as false positives, and so miss a goal, and when a
+// killed node counts as removed.
 
 import (
 	"testing"
@@ -46,4 +47,35 @@ func TestFalsePositiveCountsUnlessPartitionSeparatedTheNodes(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRemovalStatsFollowTheLatestEventOfEachSurvivor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const victim = 2
+		truth := newGroundTruth(3)
+		for node := range 3 {
+			truth.recordStart(node, addressOf(node))
+			truth.recordEvent(node, nodeName(victim), addressOf(victim))
+		}
+		truth.recordKill(victim)
+		killedAt := time.Now()
+		for i, step := range []struct {
+			observer, subject int
+			address           string
+			wantListing       int
+			wantRemovedAfter  time.Duration
+		}{
+			{0, victim, "", 1, time.Second},
+			{1, victim, "", 0, 2 * time.Second},
+			{0, victim, addressOf(victim), 1, 2 * time.Second}, // a late alive message
+			{0, victim, "", 0, 4 * time.Second},
+			{0, 1, "", 0, 4 * time.Second}, // a false positive
+		} {
+			time.Sleep(time.Second)
+			truth.recordEvent(step.observer, nodeName(step.subject), step.address)
+			numListing, lastRemovedAt := truth.removalStats(victim)
+			require.Equal(t, step.wantListing, numListing, "step %d", i)
+			require.Equal(t, step.wantRemovedAfter, lastRemovedAt.Sub(killedAt), "step %d", i)
+		}
+	})
 }
