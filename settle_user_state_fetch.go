@@ -1,0 +1,112 @@
+package memberlist
+
+// This file fetches the cluster's user state with push/pulls: it chooses the peers, and retries until
+// the state has arrived. settle_user_state_decision.go describes when a node does that.
+
+import (
+	"log/slog"
+	"slices"
+)
+
+// maxStateSources limits the peers of one group with which a fetch exchanges state in a row.
+const maxStateSources = maxRestartGroup
+
+// userStateFetcher runs the push/pulls of a fetch. It does not keep any state between calls.
+type userStateFetcher struct {
+	nodeDeps
+	engine  *engine
+	streams *streamManager
+}
+
+// fetchSources determines the order in which a fetch tries the members.
+type fetchSources struct {
+	// knownBefore holds the members that the node knew before it found the rest of the cluster. These
+	// former peers come last, because they may have restarted together with the local node.
+	knownBefore map[string]bool
+
+	// otherSide is the peer of a reconnect that restored only the membership, or nil. It comes first,
+	// because few other members may have the user state if most have restarted.
+	otherSide *Node
+}
+
+// fetch gets the user state from a member, and returns the former peers, which may still lack it.
+// It retries with a backoff, and fails only at Shutdown. A signal on retry, which may be nil, ends
+// the current backoff.
+func (f *userStateFetcher) fetch(sources fetchSources, retry <-chan struct{}) (former []*Node, ok bool) {
+	backoff := f.config.gossipPeriod()
+	discovered, former := f.splitPeers(sources)
+	if len(discovered) == 0 && sources.otherSide != nil { // it has not refuted its death yet
+		discovered = []*Node{sources.otherSide}
+	}
+	for !f.fetchFromAny(discovered, former) {
+		closesWithin(f.lifecycle.ctx, retry, backoff)
+		if f.lifecycle.isShutdown() {
+			return nil, false
+		}
+		backoff = min(2*backoff, max(f.config.PushPullInterval, f.config.TCPTimeout))
+		discovered, former = f.splitPeers(sources)
+	}
+	return former, true
+}
+
+// shareWith gives the fetched state to the former peers, if there are only a few of them.
+func (f *userStateFetcher) shareWith(former []*Node) {
+	if len(former) > maxStateSources {
+		return
+	}
+	for _, n := range former {
+		f.streams.runPushPull(n, slog.LevelDebug, pushPullOptions{})
+	}
+}
+
+// splitPeers returns the other members, divided by whether they were known before. Their order is
+// random, except that sources.otherSide is the first of the discovered peers.
+func (f *userStateFetcher) splitPeers(sources fetchSources) (discovered, former []*Node) {
+	members := f.engine.members()
+	for _, i := range f.random.Perm(len(members)) {
+		switch n := members[i]; {
+		case n.Name == f.config.Name:
+		case sources.otherSide != nil && n.Name == sources.otherSide.Name:
+			discovered = slices.Insert(discovered, 0, n)
+		case sources.knownBefore[n.Name]:
+			former = append(former, n)
+		default:
+			discovered = append(discovered, n)
+		}
+	}
+	return discovered, former
+}
+
+// fetchFromAny runs push/pulls until a peer has the whole user state. It turns to the former peers
+// only if all discovered peers lack the state. It also succeeds if every peer lacks the state and
+// none knows of further members, because nodes would otherwise wait for each other forever.
+func (f *userStateFetcher) fetchFromAny(discovered, former []*Node) (ok bool) {
+	for _, group := range [][]*Node{discovered, former} {
+		allResponded := true
+		for _, n := range group[:min(len(group), maxStateSources)] {
+			isWhole, err := f.fetchFrom(n)
+			if err != nil {
+				f.streams.reportFailure(slog.LevelDebug, n, err)
+				allResponded = false
+			} else if isWhole {
+				return true
+			}
+		}
+		if !allResponded {
+			return false
+		}
+	}
+	numPeers := len(discovered) + len(former)
+	return numPeers > 0 && int(f.engine.view.numLive.Load()) <= numPeers+1
+}
+
+// fetchFrom runs a push/pull with n, and reports whether n had the whole user state.
+func (f *userStateFetcher) fetchFrom(n *Node) (isWhole bool, err error) {
+	es, err := f.streams.dialExchange(f.lifecycle.ctx, n.FullAddress(), f.config.TCPTimeout, pushPullMsg)
+	if err != nil {
+		return false, err
+	}
+	defer es.close()
+	_, err = pushPullStream{es}.initiate(false, nil)
+	return err == nil && es.exchange.summary(f.config.Name).hasWholeState(), err
+}
