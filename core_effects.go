@@ -154,6 +154,7 @@ type streamTask struct {
 	largeDiff bool          // streamDeltaSync: the views may differ in many members
 
 	omitUserState bool // streamReconnect: exchange only the member lists
+	isFirstRound  bool // streamSeeds: this is the round that the start of the node has scheduled
 
 	partners  []*Node     // streamPeriodicPushPull: nil if a NodeSelectionDelegate chooses
 	firstView digestMatch // streamPeriodicPushPull: how the first partner's digest compared

@@ -1,0 +1,110 @@
+package test
+
+// This file tests when a restarted node joins its seeds although a former peer has found it first.
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// countJoins gives a node a user state, and counts the states that it merges in a join.
+func countJoins(numJoins *atomic.Int32) option {
+	return func(cfg *memberlist.Config) {
+		cfg.Delegate = &hookDelegate{
+			local: func(bool) []byte { return []byte("state") },
+			merge: func(_ []byte, join bool) {
+				if join {
+					numJoins.Add(1)
+				}
+			},
+		}
+	}
+}
+
+// restartAndReconnectLast restarts the last node after a crash. The first node immediately runs the
+// push/pull of a reconnect with it, and so precedes its first round of seeds.
+func (c *cluster) restartAndReconnectLast(options ...option) *memberlist.Memberlist {
+	c.crashLast()
+	m := c.restart(len(c.nodes)-1, options...)
+	require.NoError(c.t, c.nodes[0].Sync(c.t.Context(), m.LocalNode()))
+	return m
+}
+
+func TestSeedsAreJoinedOnceAfterReconnect(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		seeds := addresses(c.grow(3, countJoins(new(atomic.Int32)))...)
+		var numJoins atomic.Int32
+		c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) { cfg.Seeds = seeds })
+		waitUntil(t, 2*time.Second, "the node joins", func() bool { return numJoins.Load() > 0 })
+		time.Sleep(3 * time.Minute)
+		require.EqualValues(t, 1, numJoins.Load())
+	})
+}
+
+func TestSeedsThatAreMembersGetOnlyTheFirstJoin(t *testing.T) {
+	t.Parallel()
+	const seed, restarted = 0, 2
+	for name, tt := range map[string]struct {
+		duringLookup func(c *cluster)
+		lookupErr    error
+		wantJoins    int32
+	}{
+		"reconnected":       {wantJoins: 1},
+		"seed has crashed":  {wantJoins: 1, duringLookup: func(c *cluster) { _ = c.nodes[seed].Shutdown() }},
+		"first round fails": {lookupErr: errors.New("unavailable")},
+		"has joined":        {duringLookup: func(c *cluster) { joinNode(c.t, c.nodes[restarted], c.nodes[seed]) }},
+		"has been joined":   {duringLookup: func(c *cluster) { joinNode(c.t, c.nodes[seed], c.nodes[restarted]) }},
+		"has left":          {duringLookup: func(c *cluster) { require.NoError(c.t, c.nodes[restarted].Leave(time.Second)) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				seeds := addresses(c.grow(3, countJoins(new(atomic.Int32)))...)
+				var numJoins atomic.Int32
+				lookupErr := make(chan error, 1)
+				c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) {
+					cfg.SeedSource = func(context.Context) ([]string, error) { return seeds, <-lookupErr }
+				})
+				time.Sleep(2 * time.Second) // the first round has started
+				if tt.duringLookup != nil {
+					tt.duringLookup(c)
+				}
+				numJoins.Store(0)
+				lookupErr <- tt.lookupErr
+				close(lookupErr)
+				time.Sleep(3 * time.Minute)
+				require.Equal(t, tt.wantJoins, numJoins.Load())
+			})
+		})
+	}
+}
+
+// Without a RejoinInterval, a reconnected node does not run any round until it loses most of its
+// peers. A join with a member could then replace a state that the application has long been using.
+func TestSeedsThatAreMembersAreNotJoinedLongAfterStart(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.grow(4, countJoins(new(atomic.Int32)))
+		var numJoins, numRounds atomic.Int32
+		c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) {
+			cfg.RejoinInterval = 0
+			cfg.SeedSource = func(context.Context) ([]string, error) {
+				numRounds.Add(1)
+				return addresses(nodes[0]), nil
+			}
+		})
+		time.Sleep(time.Minute)
+		require.Zero(t, numRounds.Load())
+
+		require.NoError(t, nodes[1].Shutdown())
+		require.NoError(t, nodes[2].Shutdown())
+		time.Sleep(2 * time.Minute)
+		require.NotZero(t, numRounds.Load())
+		require.Zero(t, numJoins.Load())
+	})
+}
