@@ -40,6 +40,10 @@ type fault struct {
 	number int
 
 	isFirst bool // the node has had no earlier fault, so an absence is the time before its first start
+
+	// backoffFrom is the earliest time since which a lasting connection that the fault hits may have
+	// been retransmitting. It precedes the fault if an earlier fault may still block that connection.
+	backoffFrom time.Duration
 }
 
 func (f *fault) affects(number int) bool { return f.number == number || f.number == everyNode }
@@ -50,7 +54,8 @@ type history struct {
 
 	// hasLastingConnections is set if packets travel on connections that outlive a network fault.
 	// TCP doubles its retransmission timeout, so the fault can last twice as long for those
-	// connections.
+	// connections. A further fault in that time can hit the next retransmission, which doubles the
+	// whole wait again.
 	hasLastingConnections bool
 
 	mu       sync.Mutex
@@ -63,20 +68,31 @@ func (h *history) beginFault(class faultClass, numbers ...int) (end func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	first := len(h.faults)
+	backoffFrom := h.now()
+	for _, f := range h.faults { // of any node, because it may be the other end of the connection
+		if h.causesBackoff(f.class) && f.contains(h.now()) {
+			backoffFrom = min(backoffFrom, f.backoffFrom)
+		}
+	}
 	for _, number := range numbers {
 		isFirst := !slices.ContainsFunc(h.faults, func(f *fault) bool { return f.number == number })
-		h.faults = append(h.faults, &fault{span{h.now(), never}, class, number, isFirst})
+		h.faults = append(h.faults, &fault{span{h.now(), never}, class, number, isFirst, backoffFrom})
 	}
 	return func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		for _, f := range h.faults[first : first+len(numbers)] {
 			f.to = h.now()
-			if h.hasLastingConnections && (class == outage || class == disturbance) {
-				f.to += f.length()
+			if h.causesBackoff(class) {
+				f.to += f.to - f.backoffFrom
 			}
 		}
 	}
+}
+
+// causesBackoff reports whether faults of a class can block a connection after they have ended.
+func (h *history) causesBackoff(class faultClass) bool {
+	return h.hasLastingConnections && (class == outage || class == disturbance)
 }
 
 // recordSaturation records that the link of a node is saturated during a span.
