@@ -168,6 +168,16 @@ func TestEveryCostIsDocumented(t *testing.T) {
 	}
 }
 
+func TestStalledProcessDoesNotUpdate(t *testing.T) {
+	plan, err := Parse("Nodes=3 Host=ckit; stall For=10s; update At=3s")
+	require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		o, err := Job{Plan: plan, Subject: Current, Seed: 1}.Run(nil)
+		require.NoError(t, err)
+		require.NotContains(t, o.Measurements, metricLongest(callUpdate, true))
+	})
+}
+
 // A check can only fail if the simulation makes the calls and records their results.
 func TestRunAppliesChecksAndMeasures(t *testing.T) {
 	plan, err := Parse("Nodes=4 MessageInterval=200ms WriteInterval=500ms LastWrites=3; stop Exit=vanish Node=3")

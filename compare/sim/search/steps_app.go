@@ -50,7 +50,7 @@ func (s *simulation) flood(st Step) {
 func (s *simulation) updateRepeatedly(st Step) {
 	const numUpdates = 4
 	for range numUpdates {
-		if p := s.target(st); p != nil {
+		if p := s.target(st); p != nil && s.canCall(p) {
 			s.Go(func() { s.update(p) })
 		}
 		time.Sleep(st.For / numUpdates)
