@@ -32,6 +32,12 @@ var costs = []cost{
 		maxExcess: unlimited,
 	},
 	{
+		situation: "`Leave` with the WAN preset",
+		applies:   func(p Plan, su *Setup) bool { return su.Preset == "wan" && hasCrash(p) },
+		metrics:   []Metric{metricLongest(callLeave, false)},
+		maxExcess: 3, // the preset's ProbeTimeout
+	},
+	{
 		situation: "All nodes stop at once",
 		metrics:   []Metric{metricLongest(callClusterStop, false)},
 		maxExcess: 5,
@@ -238,6 +244,12 @@ var costs = []cost{
 		metrics:   []Metric{metricFalsePositives},
 		maxExcess: unlimited,
 	},
+}
+
+// hasCrash reports whether a process stops without leaving. Its peers can list it for much longer
+// than the few seconds in which their calls count as made during a fault.
+func hasCrash(p Plan) bool {
+	return slices.ContainsFunc(p.Steps, func(st Step) bool { return st.Exit == exitCrash || st.Exit == exitVanish })
 }
 
 // hasLongStall reports whether a node stalls for longer than a sender waits for it.

@@ -140,6 +140,20 @@ func TestComparisonAllowsCostThatBuysBetterResult(t *testing.T) {
 	require.Empty(t, c.worseMetrics(pair{outcome(100, 0), outcome(1, 5)}))
 }
 
+func TestComparisonAcceptsSlowLeaveOnlyAfterCrashWithWANPreset(t *testing.T) {
+	isAccepted := func(text string, baseline Version, seconds float64) bool {
+		plan, err := Parse(text)
+		require.NoError(t, err)
+		return comparison{plan: plan, baseline: baseline}.isKnownCost(metricLongest(callLeave, false), seconds, 0.5)
+	}
+	const crash = "Nodes=4 Preset=wan; stop Exit=vanish"
+	require.True(t, isAccepted(crash, Reference, 3.4))
+	require.False(t, isAccepted(crash, Reference, 5))
+	require.False(t, isAccepted(crash, Released, 3.4))
+	require.False(t, isAccepted("Nodes=4; stop Exit=vanish", Reference, 3.4))
+	require.False(t, isAccepted("Nodes=4 Preset=wan; stop Exit=leave", Reference, 3.4))
+}
+
 func readDoc(t *testing.T, name string) string {
 	text, err := os.ReadFile("../../../docs/reference/" + name)
 	require.NoError(t, err)
