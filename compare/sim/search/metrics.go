@@ -174,16 +174,40 @@ func (s *simulation) measureConvergence(equalAt time.Duration) {
 	}
 }
 
+// writeDeadline is the time after which a write that a member lacks counts as late.
+const writeDeadline = 30 * time.Second
+
+// awaitWriteDeadline waits until each write has reached all replicas or is late. A missing write
+// counts only if the run outlasts its deadline, so a version whose remaining phases are shorter
+// would otherwise seem to lose fewer writes.
+func (s *simulation) awaitWriteDeadline() {
+	for began := s.Net.Now(); s.hasSpreadingWrite() && s.mayWait(began); {
+		s.advance(time.Second)
+	}
+}
+
+// hasSpreadingWrite reports whether a running process lacks a write that is not late yet. That
+// includes a write that all of them lack, because its origin has stopped.
+func (s *simulation) hasSpreadingWrite() bool {
+	running := s.Running()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.Net.Now()
+	return slices.ContainsFunc(s.writes, func(w *write) bool {
+		lacksWrite := func(p *process) bool { return p.App.replica.held.since(w) == never }
+		return now < w.at+writeDeadline && slices.ContainsFunc(running, lacksWrite)
+	})
+}
+
 // measureWrites measures how writes spread between healthy nodes. It leaves out those that wait for
 // a periodic exchange, whose phase depends on how fast the cluster has formed. A write is either
 // late or counts for the median, which would otherwise jump to the deadline when half of them are
 // late.
 func (s *simulation) measureWrites() {
-	const deadline = 30 * time.Second
 	var late share
 	var seconds []float64
 	for _, w := range s.writes {
-		spreading := span{w.at, w.at + deadline}
+		spreading := span{w.at, w.at + writeDeadline}
 		waitsForExchange := w.size > maxBroadcastSize && s.setup.App != appReconcile
 		if waitsForExchange || !s.history.isHealthy(w.origin.Number, span{w.at, w.at + 5*time.Second}) {
 			continue
@@ -193,8 +217,8 @@ func (s *simulation) measureWrites() {
 			isObserved := spreading.to <= s.stopBeganAt || p.App.replica.held.since(w) <= s.stopBeganAt
 			if p != w.origin && isRunning && isObserved && s.history.isHealthy(p.Number, span{w.at, w.at + 5*time.Second}) {
 				took := p.App.replica.held.since(w) - w.at
-				late.add(took > deadline)
-				if took <= deadline {
+				late.add(took > writeDeadline)
+				if took <= writeDeadline {
 					seconds = append(seconds, took.Seconds())
 				}
 			}

@@ -39,6 +39,7 @@ func (s *simulation) runPhases() {
 	if s.recover() {
 		s.awaitBroadcasts()
 		s.awaitIdle()
+		s.awaitWriteDeadline()
 		s.checkMapsStayEqual()
 		s.replaceNode()
 	}

@@ -154,6 +154,19 @@ func TestComparisonAcceptsSlowLeaveOnlyAfterCrashWithWANPreset(t *testing.T) {
 	require.False(t, isAccepted("Nodes=4 Preset=wan; stop Exit=leave", Reference, 3.4))
 }
 
+// Each write reaches exactly one of three peers, whichever version sends it.
+func TestMissedWritesCountForEveryVersion(t *testing.T) {
+	plan, err := Parse("Nodes=4 App=once NoState=true NoRelay=true Config.ProbeInterval=600ms; burst At=10s Items=30")
+	require.NoError(t, err)
+	for _, subject := range []Version{Current, Reference} {
+		synctest.Test(t, func(t *testing.T) {
+			o, err := Job{Plan: plan, Subject: subject, Seed: 1}.Run(nil)
+			require.NoError(t, err)
+			require.InDelta(t, 200.0/3, o.Measurements[metricLateWrites].Value, 0.1, subject)
+		})
+	}
+}
+
 func readDoc(t *testing.T, name string) string {
 	text, err := os.ReadFile("../../../docs/reference/" + name)
 	require.NoError(t, err)
