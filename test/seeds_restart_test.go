@@ -41,8 +41,9 @@ func TestSeedsAreJoinedOnceAfterReconnect(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		seeds := addresses(c.grow(3, countJoins(new(atomic.Int32)))...)
 		var numJoins atomic.Int32
-		c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) { cfg.Seeds = seeds })
-		waitUntil(t, 2*time.Second, "the node joins", func() bool { return numJoins.Load() > 0 })
+		m := c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) { cfg.Seeds = seeds })
+		require.NoError(t, m.WaitSettled(t.Context(), memberlist.SettleOptions{}))
+		require.EqualValues(t, 1, numJoins.Load())
 		time.Sleep(3 * time.Minute)
 		require.EqualValues(t, 1, numJoins.Load())
 	})
@@ -61,7 +62,10 @@ func TestSeedsThatAreMembersGetOnlyTheFirstJoin(t *testing.T) {
 		"first round fails": {lookupErr: errors.New("unavailable")},
 		"has joined":        {duringLookup: func(c *cluster) { joinNode(c.t, c.nodes[restarted], c.nodes[seed]) }},
 		"has been joined":   {duringLookup: func(c *cluster) { joinNode(c.t, c.nodes[seed], c.nodes[restarted]) }},
-		"has left":          {duringLookup: func(c *cluster) { require.NoError(c.t, c.nodes[restarted].Leave(time.Second)) }},
+		"has settled": {duringLookup: func(c *cluster) {
+			require.NoError(c.t, c.nodes[restarted].WaitSettled(c.t.Context(), memberlist.SettleOptions{}))
+		}},
+		"has left": {duringLookup: func(c *cluster) { require.NoError(c.t, c.nodes[restarted].Leave(time.Second)) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -106,5 +110,18 @@ func TestSeedsThatAreMembersAreNotJoinedLongAfterStart(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.NotZero(t, numRounds.Load())
 		require.Zero(t, numJoins.Load())
+	})
+}
+
+// The entry names a member, but its address has passed to a node of another cluster.
+func TestSeedsThatAreMembersAreNotJoinedAtFormerAddress(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		stranger := createNode(t, c.config("stranger"))
+		c.grow(3)
+		c.restartAndReconnectLast(routeByAddress, countJoins(new(atomic.Int32)), func(cfg *memberlist.Config) {
+			cfg.Seeds = []string{"n1/" + stranger.LocalNode().Address()}
+		})
+		time.Sleep(time.Minute)
+		require.Equal(t, 1, stranger.NumMembers())
 	})
 }
