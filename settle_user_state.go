@@ -3,7 +3,7 @@ package memberlist
 // This file makes sure that a node receives the cluster's user state before it counts as settled.
 // A join delivers that state along with the members. However, a node that restarts without joining
 // is found by its former peers, and learns the members from gossip, a delta sync or a push/pull
-// that omits the user state. It then fetches that state with a push/pull.
+// that omits the user state. It then has to fetch that state, unless a push/pull delivers it first.
 //
 // This file tracks the node's phase. settle_user_state_decision.go has the transitions between the
 // phases, and lists when a node fetches.
@@ -55,9 +55,10 @@ func (is *initialState) isIncomplete(e *stateExchange) bool {
 	return numKnown > 1 && !isForming
 }
 
-// request reports whether the node has the user state of its cluster, and starts to fetch the state
-// if it is not on its way. A node without peers or without a Delegate has nothing to wait for.
-func (is *initialState) request() (received bool) {
+// ensureState starts to fetch the user state of the cluster, unless the state has arrived or is on
+// its way, and reports whether it has arrived. A node without peers or without a Delegate has
+// nothing to wait for.
+func (is *initialState) ensureState() (received bool) {
 	if is.config.effectiveDelegate() == nil || is.engine.view.numLive.Load() <= 1 {
 		return true
 	}
@@ -155,17 +156,17 @@ func (is *initialState) startFetch() {
 	is.tasks.start(func() { is.runFetch(sources, retry) })
 }
 
-// runFetch fetches the user state, and shares it with the former peers. The phase changes in between,
-// because the node would otherwise report the shared state as incomplete.
+// runFetch fetches the user state, and shares it with the node's own side. The phase changes in
+// between, because the node would otherwise report the shared state as incomplete.
 func (is *initialState) runFetch(sources fetchSources, retry <-chan struct{}) {
-	former, ok := is.fetcher.fetch(sources, retry)
+	ownSide, ok := is.fetcher.fetch(sources, retry)
 	if !ok {
 		return
 	}
 	is.mu.Lock()
 	is.mu.phase = initialStateFetched
 	is.mu.Unlock()
-	is.fetcher.shareWith(former)
+	is.fetcher.shareWith(ownSide)
 }
 
 // summary describes e for the node named self. It leaves peerIsUnknown unset, because that takes a

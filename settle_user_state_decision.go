@@ -3,8 +3,8 @@ package memberlist
 // This file decides what a state exchange means for the local node's user state. The decision is
 // pure, and settle_user_state.go carries it out. These are the phases of a node with a Delegate:
 //
-//	          members arrive without a user state,
-//	          or the application awaits settling                  fetch succeeds
+//	         cluster found without its user state,
+//	         or readiness is checked                              fetch succeeds
 //	missing ----------------------------------------> fetching -------------------> fetched
 //	 ^   |                                                                             |
 //	 |   +--- an exchange delivers the state -------> received                         |
@@ -13,14 +13,16 @@ package memberlist
 //	 +------- an unknown peer sends only its list -------+-----------------------------+
 //
 // A node starts in the phase missing, and has the state in the phases received and fetched. One
-// exchange can cause two transitions: back to missing before its merge, and onward afterward.
+// exchange can cause two transitions: back to missing before its merge, and onward afterward. The
+// second transition takes place even if an overlapping merge has meanwhile led to the phase
+// received (phaseAfterMerge).
 //
 // A node fetches the user state in exactly three situations:
 //
 //   - It is missing the state, and has merged an exchange without any user state that has revealed
 //     a larger cluster or restored only the membership (actionFetch).
 //   - It is missing the state, has a peer, is not merging an exchange that will decide its phase,
-//     and has to report whether it has settled (initialState.request).
+//     and has to report whether it has settled (initialState.ensureState).
 //   - It has the state, and a reconnect has restored only the membership with a known peer whose
 //     side is at least as large (actionRefresh). This refresh does not change the phase.
 
@@ -38,7 +40,8 @@ const (
 	// initialStateFetching means that a fetch is running. Only its success ends this phase.
 	initialStateFetching
 
-	// initialStateFetched means that a fetch has succeeded.
+	// initialStateFetched means that a fetch has delivered the state, or has found that the peers
+	// lack it too.
 	initialStateFetched
 )
 
@@ -95,7 +98,7 @@ const (
 	actionNone           userStateAction = iota
 	actionAccept                         // take the merged user state for the cluster's
 	actionFetch                          // start the fetch
-	actionFetchOnRequest                 // leave the start of the fetch to initialState.request
+	actionFetchOnRequest                 // leave the start of the fetch to initialState.ensureState
 	actionRetryFetch                     // end the backoff of the running fetch
 	actionRefresh                        // fetch the other side's state without changing the phase
 )

@@ -20,8 +20,8 @@ type userStateFetcher struct {
 
 // fetchSources determines the order in which a fetch tries the members.
 type fetchSources struct {
-	// knownBefore holds the members that the node knew before it found the rest of the cluster. These
-	// former peers come last, because they may have restarted together with the local node.
+	// knownBefore holds the members that the node knew before it found the rest of the cluster: its
+	// own side. They come last, because they may have restarted together with the local node.
 	knownBefore map[string]bool
 
 	// otherSide is the peer of a reconnect that restored only the membership, or nil. It comes first,
@@ -29,39 +29,39 @@ type fetchSources struct {
 	otherSide *Node
 }
 
-// fetch gets the user state from a member, and returns the former peers, which may still lack it.
-// It retries with a backoff, and fails only at Shutdown. A signal on retry, which may be nil, ends
-// the current backoff.
-func (f *userStateFetcher) fetch(sources fetchSources, retry <-chan struct{}) (former []*Node, ok bool) {
+// fetch gets the user state from a member, and returns the peers on the node's own side, which may
+// still lack it. It retries with a backoff, and fails only at Shutdown. A signal on retry, which may
+// be nil, ends the current backoff.
+func (f *userStateFetcher) fetch(sources fetchSources, retry <-chan struct{}) (ownSide []*Node, ok bool) {
 	backoff := f.config.gossipPeriod()
-	discovered, former := f.splitPeers(sources)
+	discovered, ownSide := f.splitPeers(sources)
 	if len(discovered) == 0 && sources.otherSide != nil { // it has not refuted its death yet
 		discovered = []*Node{sources.otherSide}
 	}
-	for !f.fetchFromAny(discovered, former) {
+	for !f.fetchFromAny(discovered, ownSide) {
 		closesWithin(f.lifecycle.ctx, retry, backoff)
 		if f.lifecycle.isShutdown() {
 			return nil, false
 		}
 		backoff = min(2*backoff, max(f.config.PushPullInterval, f.config.TCPTimeout))
-		discovered, former = f.splitPeers(sources)
+		discovered, ownSide = f.splitPeers(sources)
 	}
-	return former, true
+	return ownSide, true
 }
 
-// shareWith gives the fetched state to the former peers, if there are only a few of them.
-func (f *userStateFetcher) shareWith(former []*Node) {
-	if len(former) > maxStateSources {
+// shareWith gives the fetched state to the peers on the node's own side, if there are only a few.
+func (f *userStateFetcher) shareWith(ownSide []*Node) {
+	if len(ownSide) > maxStateSources {
 		return
 	}
-	for _, n := range former {
+	for _, n := range ownSide {
 		f.streams.runPushPull(n, slog.LevelDebug, pushPullOptions{})
 	}
 }
 
 // splitPeers returns the other members, divided by whether they were known before. Their order is
 // random, except that sources.otherSide is the first of the discovered peers.
-func (f *userStateFetcher) splitPeers(sources fetchSources) (discovered, former []*Node) {
+func (f *userStateFetcher) splitPeers(sources fetchSources) (discovered, ownSide []*Node) {
 	members := f.engine.members()
 	for _, i := range f.random.Perm(len(members)) {
 		switch n := members[i]; {
@@ -69,19 +69,20 @@ func (f *userStateFetcher) splitPeers(sources fetchSources) (discovered, former 
 		case sources.otherSide != nil && n.Name == sources.otherSide.Name:
 			discovered = slices.Insert(discovered, 0, n)
 		case sources.knownBefore[n.Name]:
-			former = append(former, n)
+			ownSide = append(ownSide, n)
 		default:
 			discovered = append(discovered, n)
 		}
 	}
-	return discovered, former
+	return discovered, ownSide
 }
 
-// fetchFromAny runs push/pulls until a peer has the whole user state. It turns to the former peers
-// only if all discovered peers lack the state. It also succeeds if every peer lacks the state and
-// none knows of further members, because nodes would otherwise wait for each other forever.
-func (f *userStateFetcher) fetchFromAny(discovered, former []*Node) (ok bool) {
-	for _, group := range [][]*Node{discovered, former} {
+// fetchFromAny runs push/pulls until a peer has the whole user state. It tries up to
+// maxStateSources discovered peers and, only if they all respond without the state, as many on the
+// node's own side. It also succeeds if each of these peers lacks the state and none knows of further
+// members, because nodes would otherwise wait for each other forever.
+func (f *userStateFetcher) fetchFromAny(discovered, ownSide []*Node) (ok bool) {
+	for _, group := range [][]*Node{discovered, ownSide} {
 		allResponded := true
 		for _, n := range group[:min(len(group), maxStateSources)] {
 			isWhole, err := f.fetchFrom(n)
@@ -96,7 +97,7 @@ func (f *userStateFetcher) fetchFromAny(discovered, former []*Node) (ok bool) {
 			return false
 		}
 	}
-	numPeers := len(discovered) + len(former)
+	numPeers := len(discovered) + len(ownSide)
 	return numPeers > 0 && int(f.engine.view.numLive.Load()) <= numPeers+1
 }
 

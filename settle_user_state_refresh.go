@@ -27,10 +27,10 @@ func (r *userStateRefresher) start(sources fetchSources) {
 // run fetches the state, and shares it with the local node's side of the partition. The next refresh
 // can start as soon as the state has arrived.
 func (r *userStateRefresher) run(sources fetchSources) {
-	former, ok := r.fetcher.fetch(sources, nil)
+	ownSide, ok := r.fetcher.fetch(sources, nil)
 	if !ok {
 		return
 	}
 	r.isRunning.Store(false)
-	r.fetcher.shareWith(former)
+	r.fetcher.shareWith(ownSide)
 }
