@@ -33,8 +33,8 @@ const (
 	// initialStateMissing means that no exchange has delivered the state of the known members.
 	initialStateMissing initialStatePhase = iota
 
-	// initialStateReceived means that an exchange has delivered the state of the known members. They
-	// may still turn out to be a few nodes of a larger cluster that restarted together.
+	// initialStateReceived means that an exchange has delivered the state of the known members.
+	// They may still turn out to be a few nodes of a larger cluster that restarted together.
 	initialStateReceived
 
 	// initialStateFetching means that a fetch is running. Only its success ends this phase.

@@ -1,7 +1,7 @@
 package memberlist
 
-// This file fetches the cluster's user state with push/pulls: it chooses the peers, and retries until
-// the state has arrived. settle_user_state_decision.go describes when a node does that.
+// This file fetches the cluster's user state with push/pulls: it chooses the peers, and retries
+// until the state has arrived. settle_user_state_decision.go describes when a node does that.
 
 import (
 	"log/slog"
@@ -24,14 +24,14 @@ type fetchSources struct {
 	// own side. They come last, because they may have restarted together with the local node.
 	knownBefore map[string]bool
 
-	// otherSide is the peer of a reconnect that restored only the membership, or nil. It comes first,
-	// because few other members may have the user state if most have restarted.
+	// otherSide is the peer of a reconnect that restored only the membership, or nil. It comes
+	// first, because few other members may have the user state if most have restarted.
 	otherSide *Node
 }
 
 // fetch gets the user state from a member, and returns the peers on the node's own side, which may
-// still lack it. It retries with a backoff, and fails only at Shutdown. A signal on retry, which may
-// be nil, ends the current backoff.
+// still lack it. It retries with a backoff, and fails only at Shutdown. A signal on retry, which
+// may be nil, ends the current backoff.
 func (f *userStateFetcher) fetch(sources fetchSources, retry <-chan struct{}) (ownSide []*Node, ok bool) {
 	backoff := f.config.gossipPeriod()
 	discovered, ownSide := f.splitPeers(sources)
@@ -79,8 +79,8 @@ func (f *userStateFetcher) splitPeers(sources fetchSources) (discovered, ownSide
 
 // fetchFromAny runs push/pulls until a peer has the whole user state. It tries up to
 // maxStateSources discovered peers and, only if they all respond without the state, as many on the
-// node's own side. It also succeeds if each of these peers lacks the state and none knows of further
-// members, because nodes would otherwise wait for each other forever.
+// node's own side. It also succeeds if each of these peers lacks the state and none knows of
+// further members, because nodes would otherwise wait for each other forever.
 func (f *userStateFetcher) fetchFromAny(discovered, ownSide []*Node) (ok bool) {
 	for _, group := range [][]*Node{discovered, ownSide} {
 		allResponded := true

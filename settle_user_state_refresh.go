@@ -1,9 +1,9 @@
 package memberlist
 
 // This file refreshes the user state of a node whose partition has healed without that state. The
-// link may be too slow for the periodic push/pull, which does not get overtime, and the seeds are no
-// longer joined once they are members. The node already has a state, so a refresh does not affect
-// settling.
+// link may be too slow for the periodic push/pull, which does not get overtime, and the seeds are
+// no longer joined once they are members. The node already has a state, so a refresh does not
+// affect settling.
 
 import "sync/atomic"
 
@@ -24,8 +24,8 @@ func (r *userStateRefresher) start(sources fetchSources) {
 	}
 }
 
-// run fetches the state, and shares it with the local node's side of the partition. The next refresh
-// can start as soon as the state has arrived.
+// run fetches the state, and shares it with the local node's side of the partition. The next
+// refresh can start as soon as the state has arrived.
 func (r *userStateRefresher) run(sources fetchSources) {
 	ownSide, ok := r.fetcher.fetch(sources, nil)
 	if !ok {

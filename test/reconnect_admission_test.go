@@ -250,8 +250,8 @@ func TestReconnectWithDelegateTakesLabelAsProofOfCluster(t *testing.T) {
 	}
 }
 
-// A MergeDelegate that rejects duplicate IDs, as Consul's does, would otherwise keep out a restarted
-// seed that has seen a name conflict.
+// A MergeDelegate that rejects duplicate IDs, as Consul's does, would otherwise keep out a
+// restarted seed that has seen a name conflict.
 func TestReconnectShowsEachNameOnceToMergeDelegate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var shown recorder

@@ -44,8 +44,8 @@ type dialDropper struct {
 
 func (d dialDropper) PacketCh() <-chan *memberlist.Packet { return d.packets }
 
-// receiveAsUDP gives each packet a UDP source address until ctx ends. The node would otherwise assume
-// that packets travel over connections, and would not ping a lost node while its dials fail.
+// receiveAsUDP gives each packet a UDP source address until ctx ends. The node would otherwise
+// assume that packets travel over connections, and would not ping a lost node while its dials fail.
 func (d dialDropper) receiveAsUDP(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
@@ -76,8 +76,8 @@ func dropDials(t *testing.T, on *atomic.Bool) option {
 	}
 }
 
-// A dial that times out does not show that the user state is too large for the link. Only n1 becomes
-// able to dial, so the returned node cannot make up for an omitted state with a fetch.
+// A dial that times out does not show that the user state is too large for the link. Only n1
+// becomes able to dial, so the returned node cannot make up for an omitted state with a fetch.
 func TestReconnectKeepsSendingUserStateAfterDialTimeout(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var firstDrops, othersDrop atomic.Bool

@@ -41,8 +41,9 @@ type fault struct {
 
 	isFirst bool // the node has had no earlier fault, so an absence is the time before its first start
 
-	// backoffFrom is the earliest time since which a lasting connection that the fault hits may have
-	// been retransmitting. It precedes the fault if an earlier fault may still block that connection.
+	// backoffFrom is the earliest time since which a lasting connection that the fault hits may
+	// have been retransmitting. It precedes the fault if an earlier fault may still block that
+	// connection.
 	backoffFrom time.Duration
 }
 
