@@ -3,7 +3,7 @@ package memberlist
 // This file makes sure that a node receives the cluster's user state before it counts as settled.
 // A join delivers that state along with the members. However, a node that restarts without joining
 // is found by its former peers, and learns the members from gossip, a delta sync or a push/pull
-// that omits the user state. It then has to fetch that state, unless a push/pull delivers it first.
+// that omits the user state. It may then have to fetch that state with a push/pull.
 //
 // This file tracks the node's phase. settle_user_state_decision.go has the transitions between the
 // phases, and lists when a node fetches.

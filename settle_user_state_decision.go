@@ -4,7 +4,7 @@ package memberlist
 // pure, and settle_user_state.go carries it out. These are the phases of a node with a Delegate:
 //
 //	         cluster found without its user state,
-//	         or readiness is checked                              fetch succeeds
+//	         or settling waits only for the state                 fetch succeeds
 //	missing ----------------------------------------> fetching -------------------> fetched
 //	 ^   |                                                                             |
 //	 |   +--- an exchange delivers the state -------> received                         |
@@ -22,7 +22,7 @@ package memberlist
 //   - It is missing the state, and has merged an exchange without any user state that has revealed
 //     a larger cluster or restored only the membership (actionFetch).
 //   - It is missing the state, has a peer, is not merging an exchange that will decide its phase,
-//     and has to report whether it has settled (initialState.ensureState).
+//     and a readiness check waits for nothing else or has timed out (initialState.ensureState).
 //   - It has the state, and a reconnect has restored only the membership with a known peer whose
 //     side is at least as large (actionRefresh). This refresh does not change the phase.
 
