@@ -125,3 +125,25 @@ func TestSeedsThatAreMembersAreNotJoinedAtFormerAddress(t *testing.T) {
 		require.Equal(t, 1, stranger.NumMembers())
 	})
 }
+
+// The seed's state would predate what the application has written since WaitSettled returned.
+func TestSeedsThatAreMembersAreNotMergedAfterSettling(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numJoins, numResponses atomic.Int32
+		seeds := addresses(c.grow(3, func(cfg *memberlist.Config) {
+			cfg.Delegate = &hookDelegate{local: func(join bool) []byte {
+				if join {
+					time.Sleep(4 * time.Second)
+					numResponses.Add(1)
+				}
+				return []byte("state")
+			}}
+		})...)
+		m := c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) { cfg.Seeds = seeds })
+		require.NoError(t, m.WaitSettled(t.Context(), memberlist.SettleOptions{}))
+		numResponses.Store(0)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 1, numResponses.Load())
+		require.Zero(t, numJoins.Load())
+	})
+}
