@@ -147,3 +147,21 @@ func TestSeedsThatAreMembersAreNotMergedAfterSettling(t *testing.T) {
 		require.Zero(t, numJoins.Load())
 	})
 }
+
+func TestSeedsThatAreMembersFinishMergingBeforeSettling(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		seeds := addresses(c.grow(3, countJoins(new(atomic.Int32)))...)
+		var hasMerged atomic.Bool
+		m := c.restartAndReconnectLast(func(cfg *memberlist.Config) {
+			cfg.Seeds = seeds
+			cfg.Delegate = &hookDelegate{merge: func(_ []byte, join bool) {
+				if join {
+					time.Sleep(4 * time.Second)
+					hasMerged.Store(true)
+				}
+			}}
+		})
+		waitUntil(t, 6*time.Second, "the node settles", m.Settled)
+		require.True(t, hasMerged.Load())
+	})
+}
