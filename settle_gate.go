@@ -42,6 +42,13 @@ func (g *settleGate) tryPass() bool {
 	return true
 }
 
+// isHeld reports whether a merge keeps the node from settling.
+func (g *settleGate) isHeld() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.numHolds > 0
+}
+
 // isPassed reports whether the node has ever settled.
 func (g *settleGate) isPassed() bool {
 	g.mu.Lock()

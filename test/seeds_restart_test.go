@@ -161,7 +161,10 @@ func TestSeedsThatAreMembersFinishMergingBeforeSettling(t *testing.T) {
 				}
 			}}
 		})
-		waitUntil(t, 6*time.Second, "the node settles", m.Settled)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		require.ErrorContains(t, m.WaitSettled(ctx, memberlist.SettleOptions{}), "the user state has not arrived")
+		waitUntil(t, 3*time.Second, "the node settles", m.Settled)
 		require.True(t, hasMerged.Load())
 	})
 }
