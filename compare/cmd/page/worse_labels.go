@@ -45,7 +45,7 @@ var worseLabels = map[string]string{
 	"A node queues 200 broadcasts of 100 bytes without a fault, N=5: packets that the backlog adds": "1 of 5 nodes queues 200 broadcasts: packets",
 
 	// search.txt
-	"seed 1798831858, compared with v0.7.0: time to remove a failed member, s": "A plan of the search, in which 1 of 4 nodes vanishes during imports over links of 2 Mbit/s with large buffers: time to remove it, s. The loads differ, because this library is spreading the imports while the links of v0.7.0 are nearly idle",
+	"5 Healing: violations": "A plan of the search, in which a restarted ckit node with a user state of 1.2 MB fails to join for minutes at 5% packet loss: violations of the healing time",
 
 	// performance.txt
 	"`SendReliable` of 1 MiB: plain, custom transport: allocations": "`SendReliable` of 1 MiB without compression, on a transport that discards it: allocations",
