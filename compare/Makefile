@@ -40,7 +40,7 @@ record-real: ## * the part of record that needs an otherwise idle machine, and r
 	done
 	$(MAKE) -j1 -k SEED=$(SEED) bench-quick bench-idle hostile kernel-quick kernel-busy real-hosts
 
-page: ## generate docs/reference/measurements.md and the figures in the README from results/
+page: ## generate docs/reference/measurements.md and the figures in the README and costs.md from results/
 	$(GO) run ./cmd/page
 
 # Simulations in virtual time

@@ -111,6 +111,14 @@ var fileSpecs = []fileSpec{
 			cost("open files before → after", "Open files, v0.7.0", "Open files, this library"),
 		},
 	}}},
+	{busyFile, "Real", []tableSpec{{
+		labels: []string{"Load"},
+		comparisons: []comparison{
+			cost("time to remove", "Time to remove, v0.7.0", "Time to remove, this library"),
+			cost("false positives", "False positives, v0.7.0", "False positives, this library"),
+		},
+		context: []string{"Wait for a CPU"},
+	}}},
 	{"detector.txt", "Simulated", []tableSpec{{
 		labels:      []string{"Scenario"},
 		metric:      "Metric",

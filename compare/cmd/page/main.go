@@ -1,6 +1,7 @@
 // Command page generates docs/reference/measurements.md from the files in compare/results, and
-// updates the figures that README.md repeats from that page and from compare/applications.md. Run it
-// in the compare directory after a measurement.
+// updates the figures that README.md repeats from that page and from compare/applications.md. It
+// also writes the table for busy CPUs in docs/reference/costs.md. Run it in the compare directory
+// after a measurement.
 //
 // The page shows selected rows (sections.go), and every recorded row in which this library is worse
 // than its reference (worse.go and worse_labels.go). The command must therefore understand all
@@ -28,8 +29,8 @@ func main() {
 	}
 }
 
-// generate returns the text of the page and of the README by their paths, for the repository in the
-// directory root.
+// generate returns the text of the page, the README and costs.md by their paths, for the repository
+// in the directory root.
 func generate(root string) (map[string]string, error) {
 	results, err := readResults(os.DirFS(filepath.Join(root, "compare", "results")), fileSpecs)
 	if err != nil {
@@ -52,8 +53,18 @@ func generate(root string) (map[string]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("README.md: %w", err)
 	}
+	costsPath := filepath.Join(root, "docs", "reference", "costs.md")
+	oldCosts, err := os.ReadFile(costsPath)
+	if err != nil {
+		return nil, err
+	}
+	costs, err := updateCosts(string(oldCosts), results)
+	if err != nil {
+		return nil, fmt.Errorf("costs.md: %w", err)
+	}
 	return map[string]string{
 		filepath.Join(root, "docs", "reference", "measurements.md"): page,
 		readmePath: readme,
+		costsPath:  costs,
 	}, nil
 }

@@ -14,7 +14,7 @@ import (
 func TestPagesAreUpToDate(t *testing.T) {
 	pages, err := generate("../../..")
 	require.NoError(t, err)
-	require.Len(t, pages, 2)
+	require.Len(t, pages, 3)
 	for path, want := range pages {
 		have, err := os.ReadFile(path)
 		require.NoError(t, err)

@@ -50,6 +50,9 @@ func renderPage(files []resultFile, sections []section) (string, error) {
 	shared := sharedProvenance(files)
 	fmt.Fprintf(&b, "\n%s\n\n%s\n", wrap(intro), wrap(shared.describeAll()))
 	for _, f := range files {
+		if f.spec.name == busyFile {
+			continue // costs.md shows its table and its provenance
+		}
 		if !slices.ContainsFunc(sections, func(s section) bool { return s.shows(f) }) {
 			return "", fmt.Errorf("no section shows %s, so the page would not say how it was recorded", f.spec.name)
 		}

@@ -58,6 +58,8 @@ const (
 	profilesHeaders   = "| Fresh / aged cluster | Plain UDP | Serf | ckit | dskit |\n|---|\n\n" +
 		"| Experiment | Detection, v0.7.0, s | Detection, this library, s | Ratio | False positives in all runs, v0.7.0 | " +
 		"False positives in all runs, this library | Unsent packets, v0.7.0 | Unsent packets, this library | Goal |\n|---|\n"
+	busyHeader = "| Load | Wait for a CPU | Time to remove, v0.7.0 | Time to remove, this library | " +
+		"False positives, v0.7.0 | False positives, this library |\n|---|--:|--:|--:|--:|--:|\n"
 	detectorHeader = "| Scenario | Metric | v0.7.0 | This library | Mixed | v0.7.0, tuned |\n|---|\n"
 	frontierHeader = "| Configuration | Time to first detection, median, s | Time to first detection, 99th percentile, s | " +
 		"False positives at healthy nodes | False positives at nodes with held traffic | Idle packet traffic per node, bytes/s |\n|---|\n"
@@ -153,6 +155,16 @@ A run failed: kill, here, seed 3: panic
 `, []string{
 			"one, this library: wake-ups | 20 | 30",
 			"many, this library: CPU time | 100 µs | 500 µs",
+		}},
+		{"busy.txt", busyHeader + `
+| other order | 1 s | 1 s, 5 s, 9 s | 9 s, 1 s, 5 s | 3, 0, 0 | 0, 0, 3 |
+| median | 1 s | 1 s, 5 s, 9 s | 1 s, 9 s, 9 s | 0, 0, 3 | 1, 1, 0 |
+| not removed | 1 s | 5 s, 5 s, 9 s | over 9 s, 1 s, 1 s | 0 | 0 |
+| they did not remove | 1 s | over 9 s, 5 s, 5 s | 5 s, 5 s, 9 s | 0 | 0 |
+`, []string{
+			"median: time to remove | 1 s, 5 s, 9 s | 1 s, 9 s, 9 s",
+			"median: false positives | 0, 0, 3 | 1, 1, 0",
+			"not removed: time to remove | 5 s, 5 s, 9 s | over 9 s, 1 s, 1 s",
 		}},
 		{"profiles.txt", profilesHeaders + `
 | met | 5 | 5 | 1 | 2 | 0 | 0 | 0 |  |

@@ -32,6 +32,9 @@ var (
 	// stoppedPattern matches the amount at which an experiment was stopped.
 	stoppedPattern = regexp.MustCompile(`^(> .+, stopped|over .+)$`)
 
+	// runsPattern matches a list with one amount for each run.
+	runsPattern = regexp.MustCompile(`^[^,]+(, (over )?[0-9][^,]*)+$`)
+
 	// The patterns of the notes in hostile.txt, which follow an amount and a semicolon.
 	successNote = regexp.MustCompile(`^(|acked|relayed)$`)
 	failureNote = regexp.MustCompile(`^(no ack|not relayed|error: .*)$`)
@@ -63,6 +66,9 @@ func parseCell(cell string) ([]float64, error) {
 
 // parseAmount returns the median and the worst run. An amount without a known end is infinite.
 func parseAmount(text string) (median, worst float64, err error) {
+	if runsPattern.MatchString(text) {
+		return parseRuns(text)
+	}
 	if stoppedPattern.MatchString(text) {
 		return math.Inf(1), math.Inf(1), nil
 	}
@@ -79,6 +85,19 @@ func parseAmount(text string) (median, worst float64, err error) {
 	}
 	worst, err = parseNumber(m[2])
 	return median * factor, worst * factor, err
+}
+
+// parseRuns returns the median and the highest of the amounts in a list.
+func parseRuns(list string) (median, worst float64, err error) {
+	var values []float64
+	for amount := range strings.SplitSeq(list, ", ") {
+		value, _, err := parseAmount(amount)
+		if err != nil {
+			return 0, 0, err
+		}
+		values = append(values, value)
+	}
+	return report.Quantile(values, 0.5), report.Quantile(values, 1), nil
 }
 
 func parseNumber(text string) (float64, error) {
