@@ -29,7 +29,7 @@ func OutVar(out *string, usage string) {
 
 // recordedPaths lists the records, and the pages that are generated from them.
 var recordedPaths = []string{
-	"compare/results", "docs/reference/measurements.md", "README.md",
+	"compare/results", "docs/reference/measurements.md", "docs/reference/costs.md", "README.md",
 	"compare/interop/cmd/suite/records", "compare/applications.md",
 }
 
