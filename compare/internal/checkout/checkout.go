@@ -13,7 +13,7 @@ import (
 )
 
 // LatestRelease is the baseline: the newest commit that has been released.
-const LatestRelease = "ddd7c6d38592365f3cb51464f716aaf17fc461cf"
+const LatestRelease = "4c96308157a81d34989af5f81c322ebe5dc38b39"
 
 const (
 	libraryPath = "github.com/memberlist/memberlist"

@@ -46,6 +46,7 @@ var releases = []string{
 	"941e4259f81db916a5a6d6a71b9010f3a6cbf29d",
 	"4287a504be54106b5fdc4176b9c873810a7143a2",
 	"0e430a7ebf7ad0fe9987778025ba7f11627f9d18",
+	"ddd7c6d38592365f3cb51464f716aaf17fc461cf",
 	lastRelease,
 }
 
