@@ -5,6 +5,9 @@ package test
 import (
 	"context"
 	"errors"
+	"net"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -123,6 +126,52 @@ func TestSeedsThatAreMembersAreNotJoinedAtFormerAddress(t *testing.T) {
 		})
 		time.Sleep(time.Minute)
 		require.Equal(t, 1, stranger.NumMembers())
+	})
+}
+
+// The peer finds the node either before the first round, or while that round is dialing the peer.
+func TestPeersFileEntriesThatAreMembersAreNotJoined(t *testing.T) {
+	t.Parallel()
+	for name, delay := range map[string]time.Duration{"before the round": 0, "during the round": 2 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var numJoins atomic.Int32
+				peer := c.addNode("n1", countJoins(&numJoins))
+				path := filepath.Join(t.TempDir(), "peers")
+				require.NoError(t, os.WriteFile(path, []byte(peer.LocalNode().Address()+" member \"n1\"\n"), 0o600))
+				slowDials := wrapDialedConns(func(conn net.Conn) net.Conn {
+					time.Sleep(delay)
+					return conn
+				})
+				m := c.addNode("n2", countJoins(&numJoins), slowDials, func(cfg *memberlist.Config) { cfg.PeersFile = path })
+				time.Sleep(delay)
+				require.NoError(t, peer.Sync(t.Context(), m.LocalNode()))
+				time.Sleep(10 * time.Second)
+				require.Equal(t, 2, m.NumMembers())
+				require.Zero(t, numJoins.Load())
+			})
+		})
+	}
+}
+
+// The settled node would discard the response, but the seed's Delegate would still see a join, in
+// which it may replace its state.
+func TestSeedsThatAreMembersAreNotJoinedAfterSettling(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numJoins atomic.Int32
+		seeds := addresses(c.grow(2, countJoins(&numJoins))...)
+		numJoins.Store(0)
+		settled := make(chan struct{})
+		m := c.restartAndReconnectLast(countJoins(&numJoins), func(cfg *memberlist.Config) {
+			cfg.SeedSource = func(context.Context) ([]string, error) {
+				<-settled
+				return seeds, nil
+			}
+		})
+		require.NoError(t, m.WaitSettled(t.Context(), memberlist.SettleOptions{}))
+		close(settled)
+		time.Sleep(time.Second)
+		require.Zero(t, numJoins.Load())
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -281,6 +282,58 @@ func TestSeedsAreNotBlockedByHangingSeedSource(t *testing.T) {
 				c.addNode("n3", noPushPull)
 				waitUntil(t, 3*rejoinInterval, "n3 is found", func() bool { return allSeeAllAlive(c.nodes) })
 				require.Equal(t, ignoring, calls.Load() == 1)
+			})
+		})
+	}
+}
+
+// An immediate round would precede the application's setup and seeds that start a moment later.
+func TestSeedsFirstRoundIsSpreadOverOneSecond(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		const numNodes = 16
+		startedAt := time.Now()
+		firstCalls := make(chan time.Duration, numNodes)
+		for i := range numNodes {
+			recordCall := sync.OnceFunc(func() { firstCalls <- time.Since(startedAt) })
+			c.addNode(fmt.Sprint("n", i+1), func(cfg *memberlist.Config) {
+				cfg.SeedSource = func(context.Context) ([]string, error) {
+					recordCall()
+					return nil, nil
+				}
+			})
+		}
+		time.Sleep(time.Second + time.Millisecond)
+		require.Len(t, firstCalls, numNodes)
+
+		var delays []time.Duration
+		for range numNodes {
+			delays = append(delays, <-firstCalls)
+		}
+		slices.Sort(delays)
+		require.Greater(t, delays[numNodes/2], 50*time.Millisecond, "median delay")
+		require.Greater(t, delays[numNodes-1]-delays[0], 250*time.Millisecond, "range of the delays")
+	})
+}
+
+// A node that has settled gives up only the join with a seed that is already a member.
+func TestSeedsThatAreNotMembersAreMergedAfterSettling(t *testing.T) {
+	t.Parallel()
+	for name, firstErr := range map[string]error{"first round": nil, "later round": errors.New("unavailable")} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				seeds := addresses(c.addNode("seed", countJoins(new(atomic.Int32))))
+				var numJoins atomic.Int32
+				lookupErr := make(chan error, 1)
+				m := c.addNode("n1", countJoins(&numJoins), func(cfg *memberlist.Config) {
+					cfg.SeedSource = func(context.Context) ([]string, error) { return seeds, <-lookupErr }
+				})
+				require.NoError(t, c.addNode("n2").Sync(t.Context(), m.LocalNode()))
+				require.NoError(t, m.WaitSettled(t.Context(), memberlist.SettleOptions{}))
+
+				lookupErr <- firstErr
+				close(lookupErr)
+				waitUntil(t, time.Minute, "the seed's user state is merged", func() bool { return numJoins.Load() > 0 })
+				require.Contains(t, memberNames(m), "seed")
 			})
 		})
 	}

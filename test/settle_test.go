@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -225,4 +226,34 @@ func TestWaitSettledToleratesDifferingViews(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Two new nodes find each other first, and then the cluster through a seed that does not have the
+// user state. One node fetches that state and shares it with the other, whose dials fail by then.
+func TestSettledAcceptsUserStateThatPeerHasFetched(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var dropsDials atomic.Bool
+		sets := slowTextSets{}
+		seed := c.addNode("seed", noPushPull, func(cfg *memberlist.Config) { cfg.Label = "test" })
+		c.grow(2, noPushPull, sets.attach)
+		for _, s := range sets {
+			s.write("a")
+		}
+		require.NoError(t, c.nodes[1].WaitSettled(t.Context(), memberlist.SettleOptions{}))
+
+		fetcher := c.addNode("fetcher", noPushPull, sets.attach)
+		receiver := c.addNode("receiver", noPushPull, sets.attach, dropDials(t, &dropsDials))
+		joinNode(t, receiver, fetcher)
+		c.network.Partition([]string{"fetcher"}) // gossip must not reveal the cluster before the join
+		joinNode(t, receiver, seed)
+		dropsDials.Store(true)
+		c.network.Heal()
+		joinNode(t, fetcher, seed)
+		require.False(t, sets["receiver"].has("a"))
+
+		waitUntil(t, 10*time.Second, "the fetcher settles", fetcher.Settled)
+		time.Sleep(time.Second)
+		require.True(t, sets["receiver"].has("a"))
+		waitUntil(t, 10*time.Second, "the receiver settles", receiver.Settled)
+	})
 }
