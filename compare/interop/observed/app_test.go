@@ -23,8 +23,10 @@ type app struct {
 	*memberlist.Memberlist
 	config   *memberlist.Config
 	addr     netip.AddrPort
+	gateway  netip.AddrPort // if valid, the apparent source of all incoming traffic
 	endpoint *simnet.Endpoint
 	queue    *memberlist.TransmitLimitedQueue
+	empty    *emptyArguments // shared by the applications of a world
 
 	// decide is called at the start of each callback, unless it is nil. Its result is that of
 	// NotifyAlive and NotifyMerge.
@@ -48,9 +50,12 @@ func withoutAliveDelegate(a *app) { a.config.Alive = nil }
 
 func deciding(decide func(call) error) option { return func(a *app) { a.decide = decide } }
 
+// initialMeta is the metadata of a new application. It is not empty, so that its loss is noticed.
+const initialMeta = "initial"
+
 // newApp returns an application with the LAN preset and all delegates.
 func newApp(name string) *app {
-	a := &app{config: memberlist.DefaultLANConfig()}
+	a := &app{config: memberlist.DefaultLANConfig(), empty: newEmptyArguments(), meta: []byte(initialMeta)}
 	a.config.Name = name
 	a.config.LogOutput = io.Discard
 	a.setDelegates()
@@ -160,6 +165,7 @@ func (a *app) recordArgs(callback string, args ...any) {
 }
 
 func (a *app) recordNode(callback string, n *memberlist.Node) error {
+	a.empty.checkNodes(callback, n)
 	return a.record(call{callback: callback, args: describe(n), node: n})
 }
 
@@ -169,10 +175,12 @@ func (a *app) NotifyLeave(n *memberlist.Node)       { _ = a.recordNode("NotifyLe
 func (a *app) NotifyAlive(n *memberlist.Node) error { return a.recordNode("NotifyAlive", n) }
 
 func (a *app) NotifyMerge(peers []*memberlist.Node) error {
+	a.empty.checkNodes("NotifyMerge", peers...)
 	return a.record(call{callback: "NotifyMerge", args: strings.Join(describeSorted(peers), " ")})
 }
 
 func (a *app) NotifyConflict(existing, other *memberlist.Node) {
+	a.empty.checkNodes("NotifyConflict", existing, other)
 	a.recordArgs("NotifyConflict", existing.Name, existing.Addr, other.Addr)
 }
 
@@ -180,10 +188,16 @@ func (a *app) NodeMeta(limit int) []byte {
 	a.recordArgs("NodeMeta", limit)
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if len(a.meta) == 0 {
+		a.empty.supply(metadataOf(a.config.Name))
+	}
 	return a.meta
 }
 
-func (a *app) NotifyMsg(message []byte) { a.recordArgs("NotifyMsg", fmt.Sprintf("%.20s", message)) }
+func (a *app) NotifyMsg(message []byte) {
+	a.empty.check("NotifyMsg", anyMessage, message)
+	a.recordArgs("NotifyMsg", fmt.Sprintf("%.20s", message))
+}
 
 func (a *app) GetBroadcasts(overhead, limit int) [][]byte {
 	a.recordArgs("GetBroadcasts", overhead, limit)
@@ -196,6 +210,7 @@ func (a *app) LocalState(join bool) []byte {
 }
 
 func (a *app) MergeRemoteState(state []byte, join bool) {
+	a.empty.check("MergeRemoteState", anyState, state)
 	a.recordArgs("MergeRemoteState", string(state), join)
 }
 
@@ -205,6 +220,8 @@ func (a *app) AckPayload() []byte {
 }
 
 func (a *app) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, payload []byte) {
+	a.empty.checkNodes("NotifyPingComplete", n)
+	a.empty.check("NotifyPingComplete", payloadOf(n.Name), payload)
 	a.recordArgs("NotifyPingComplete", describe(n), rtt, string(payload))
 }
 

@@ -45,6 +45,12 @@ type difference struct {
 	shows    []expected
 }
 
+// documentsEmptyArguments reports whether the difference shows empty arguments, and quotes the
+// guide for them.
+func (d difference) documentsEmptyArguments() bool {
+	return d.guide != "" && slices.ContainsFunc(d.shows, func(e expected) bool { return e.of == emptyArgumentsLabel })
+}
+
 // expected gives the values of an observation in which the libraries differ.
 type expected struct {
 	of     string // the observation's label
@@ -76,7 +82,7 @@ func isChild() bool { return os.Getenv(outputVariable) != "" }
 func compare(t *testing.T, scenario func(*world), differences ...difference) {
 	t.Helper()
 	seen := observations{}
-	synctest.Test(t, func(t *testing.T) { scenario(newWorld(t, seen)) })
+	synctest.Test(t, func(t *testing.T) { newWorld(t, seen).run(scenario) })
 	compareWithChild(t, seen, differences)
 }
 
@@ -84,7 +90,8 @@ func compare(t *testing.T, scenario func(*world), differences ...difference) {
 func compareOnLoopback(t *testing.T, scenario func(*world), differences ...difference) {
 	t.Helper()
 	seen := observations{}
-	scenario(&world{t: t, seen: seen})
+	w := &world{t: t, seen: seen}
+	w.run(scenario)
 	compareWithChild(t, seen, differences)
 }
 
@@ -92,7 +99,6 @@ func compareOnLoopback(t *testing.T, scenario func(*world), differences ...diffe
 // child process, it only writes them to the output file.
 func compareWithChild(t *testing.T, seen observations, differences []difference) {
 	t.Helper()
-	require.NotEmpty(t, seen, "the scenario observes nothing")
 	if isChild() {
 		encoded, err := json.Marshal(seen)
 		require.NoError(t, err)
@@ -116,6 +122,9 @@ func compareWithChild(t *testing.T, seen observations, differences []difference)
 					formatPair(want.theirs, want.ours), formatPair(theirs[want.of], ours[want.of]))
 			}
 		}
+	}
+	if !slices.ContainsFunc(differences, difference.documentsEmptyArguments) {
+		assert.Equal(t, "[]", ours[emptyArgumentsLabel], emptyArgumentsLabel)
 	}
 	for _, label := range labels {
 		switch {

@@ -9,6 +9,10 @@
 // passage of docs/migrating.md that covers it, or says why no application can mind. The test also
 // fails if a stated difference no longer occurs, or if the guide lacks the passage.
 //
+// Every scenario also fails if this library passes an empty ack payload, metadata, address, message
+// or user state to a callback although no node has supplied one, unless a difference quotes the
+// guide for that case.
+//
 // Both libraries draw random numbers, so a scenario observes only what does not depend on them. To
 // see all observations of a scenario, run it with -v:
 //

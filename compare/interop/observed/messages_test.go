@@ -24,6 +24,7 @@ func TestSendToUnusualTargets(t *testing.T) {
 			time.Sleep(time.Second)
 			w.observe(label+": received", a.take().only("NotifyMsg"), b.take().only("NotifyMsg"))
 		}
+		w.empty.supply(anyMessage)
 		send("empty message", b.node(), nil)
 		send("local node", a.LocalNode(), hello)
 		send("no name", &memberlist.Node{Addr: b.node().Addr, Port: b.node().Port}, hello)

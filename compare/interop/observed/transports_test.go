@@ -120,6 +120,7 @@ func TestAdvertisedAddress(t *testing.T) {
 		}
 		advertise("empty", "")
 		advertise("address", "127.0.0.2")
+		w.empty.supply(addressOf("a"))
 		advertise("unspecified", "0.0.0.0")
 	}, difference{
 		what:  "An address that no peer can reach is not advertised.",

@@ -29,6 +29,7 @@ const timeout = 5 * time.Second
 type world struct {
 	t       *testing.T
 	seen    observations
+	empty   *emptyArguments
 	network *simnet.Network // nil on loopback
 }
 
@@ -41,6 +42,15 @@ func newWorld(t *testing.T, seen observations) *world {
 		network.Close()
 	})
 	return &world{t: t, seen: seen, network: network}
+}
+
+// run runs a scenario, and then observes the empty arguments that its callbacks got.
+func (w *world) run(scenario func(*world)) {
+	w.t.Helper()
+	w.empty = newEmptyArguments()
+	scenario(w)
+	require.NotEmpty(w.t, w.seen, "the scenario observes nothing")
+	w.observe(emptyArgumentsLabel, w.empty.list())
 }
 
 // observe records values under a label. They are formatted with %v and separated by commas.
@@ -94,8 +104,15 @@ func methodNames(typ reflect.Type) (names []string) {
 // create calls Create for an application, which gets a new address unless an option sets one.
 func (w *world) create(name string, options ...option) (*app, error) {
 	a := newApp(name)
+	a.empty = w.empty
 	for _, apply := range options {
 		apply(a)
+	}
+	if a.config.Delegate == nil {
+		w.empty.supply(metadataOf(a.config.Name))
+	}
+	if a.config.Ping == nil {
+		w.empty.supply(payloadOf(a.config.Name))
 	}
 	if w.network == nil {
 		a.config.BindAddr = "127.0.0.1"
@@ -105,6 +122,9 @@ func (w *world) create(name string, options ...option) (*app, error) {
 			a.addr = w.network.NewAddr()
 		}
 		a.endpoint = w.network.Listen(a.addr)
+		if a.gateway.IsValid() {
+			a.endpoint.RewriteSource(func(netip.AddrPort) netip.AddrPort { return a.gateway })
+		}
 		a.config.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](a.endpoint, false, false)
 	}
 	var err error
@@ -159,9 +179,9 @@ func addresses(apps ...*app) (list []string) {
 // at is the option that gives a node the address of an earlier one.
 func at(addr netip.AddrPort) option { return func(a *app) { a.addr = addr } }
 
-// describe returns a node's name, and its metadata if it has any.
+// describe returns a node's name, and its metadata unless that is initialMeta.
 func describe(n *memberlist.Node) string {
-	if len(n.Meta) == 0 {
+	if string(n.Meta) == initialMeta {
 		return n.Name
 	}
 	return n.Name + "=" + string(n.Meta)
