@@ -148,7 +148,11 @@ func (e *Endpoint) BeforeSend(f func(to string) error) { e.beforeSend = f }
 
 // RewriteSource changes the apparent source address of all incoming packets and streams, as a NAT
 // gateway does. It must be called before anything arrives.
-func (e *Endpoint) RewriteSource(f func(from netip.AddrPort) netip.AddrPort) { e.rewriteSource = f }
+func (e *Endpoint) RewriteSource(f func(from netip.AddrPort) netip.AddrPort) {
+	e.net.mu.Lock()
+	defer e.net.mu.Unlock()
+	e.rewriteSource = f
+}
 
 // LoseLaterWrites discards all but the first Write to each stream, like a transport that turns that
 // write into a single message. It must be called before anything is sent.
