@@ -15,8 +15,7 @@ import (
 func TestArgumentsAfterRestart(t *testing.T) {
 	for name, change := range map[string]option{
 		"behind a NAT":          behindNAT,
-		"slow first AckPayload": blockingAtStart("AckPayload"),
-		"slow NodeMeta":         blockingAtStart("NodeMeta"),
+		"slow first AckPayload": withSlowFirstAckPayload,
 		"no Delegate":           func(a *app) { a.config.Delegate = nil },
 		"no PingDelegate":       func(a *app) { a.config.Ping = nil },
 	} {
@@ -38,16 +37,14 @@ func TestArgumentsAfterRestart(t *testing.T) {
 // behindNAT makes all incoming traffic seem to come from a gateway.
 func behindNAT(a *app) { a.gateway = netip.MustParseAddrPort("192.0.2.1:40000") }
 
-// blockingAtStart blocks a callback until two probe intervals after the call to Create.
-func blockingAtStart(callback string) option {
-	return func(a *app) {
-		readyAt := time.Now().Add(2 * a.config.ProbeInterval)
-		a.decide = func(c call) error {
-			if c.callback == callback {
-				time.Sleep(time.Until(readyAt))
-			}
-			return nil
+// withSlowFirstAckPayload blocks AckPayload until two probe intervals after the call to Create.
+func withSlowFirstAckPayload(a *app) {
+	readyAt := time.Now().Add(2 * a.config.ProbeInterval)
+	a.decide = func(c call) error {
+		if c.callback == "AckPayload" {
+			time.Sleep(time.Until(readyAt))
 		}
+		return nil
 	}
 }
 

@@ -109,6 +109,7 @@ func TestConfigChangedAfterCreate(t *testing.T) {
 
 		replaced := w.start("replaced", withoutTimers)
 		successor := newApp("successor")
+		successor.empty = w.empty
 		replaced.config.Events = successor
 		w.join(replaced, w.start("seed", withoutTimers))
 		time.Sleep(gossipTime)

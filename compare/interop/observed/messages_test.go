@@ -24,12 +24,12 @@ func TestSendToUnusualTargets(t *testing.T) {
 			time.Sleep(time.Second)
 			w.observe(label+": received", a.take().only("NotifyMsg"), b.take().only("NotifyMsg"))
 		}
-		w.empty.supply(anyMessage)
-		send("empty message", b.node(), nil)
 		send("local node", a.LocalNode(), hello)
 		send("no name", &memberlist.Node{Addr: b.node().Addr, Port: b.node().Port}, hello)
 		send("other name", &memberlist.Node{Name: "other", Addr: b.node().Addr, Port: b.node().Port}, hello)
 		send("nil", nil, hello)
+		w.empty.supply(anyMessage)
+		send("empty message", b.node(), nil)
 	}, difference{
 		what:  "A nil Node is an error.",
 		guide: noPanic,
