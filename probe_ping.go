@@ -245,7 +245,8 @@ func (pg *pinger) receiverTiming(now instant, epoch time.Time, to Address) (t re
 }
 
 // ackContents decides what an ack may carry. If it goes to an unknown node at an address other than
-// the sender's, it carries nothing, so that it is shorter than the ping.
+// the sender's, it carries at most the mark of a withheld payload (W125), so that it is shorter
+// than the ping.
 func (c *core) ackContents(name borrowedString, from, replyTo destination) ackContents {
 	toMember := c.isMemberAt(name, replyTo)
 	if !toMember && replyTo.text == "" && replyTo.addr.Addr() != from.ip() {

@@ -7,7 +7,7 @@ package main
 // intro holds the paragraphs that precede the first table.
 const intro = "The tables compare this library with github.com/hashicorp/memberlist v0.7.0, using " +
 	"the LAN preset unless they say otherwise. They show selected rows of " +
-	"[compare/results](../../compare/results), and all [worse results](#worse-results). " +
+	"[compare/results](../../compare/results), and their [worse results](#worse-results). " +
 	"[compare/README.md](../../compare/README.md) explains how to repeat the " +
 	"measurements.\n\n" +
 	"A figure is the median of its runs, and a figure in parentheses is the worst run. " +
