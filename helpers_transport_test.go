@@ -573,3 +573,21 @@ func takePackets(g *baseTransport, newHandler func() func([]datagram)) {
 		})
 	}})
 }
+
+// fixedSourceTransport delivers all packets with one source address, on which nothing listens. It
+// stands for a NAT gateway, or for the ephemeral ports of a stream-based transport.
+type fixedSourceTransport struct {
+	*MockTransport
+	packets chan *Packet
+}
+
+func newFixedSourceTransport(inner *MockTransport, source net.Addr) fixedSourceTransport {
+	f := fixedSourceTransport{inner, make(chan *Packet, 1024)}
+	go consumeChannel(inner.ctx, inner.PacketCh(), func(p *Packet) {
+		p.From = source
+		f.packets <- p
+	})
+	return f
+}
+
+func (f fixedSourceTransport) PacketCh() <-chan *Packet { return f.packets }
