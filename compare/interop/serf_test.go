@@ -6,7 +6,9 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -250,7 +252,24 @@ func (s *serfCluster) reconnect(t *testing.T) {
 		want[2+i] = "failed"
 		s.awaitStatuses(name, want...)
 		require.NoError(t, os.Remove(filepath.Join(s.dir, name+".snap")))
+		s.awaitNoPackets(name)
 		s.start(p.binary, name, p.ip)
 		s.awaitStatuses("", "alive", "alive", "alive", "alive")
 	}
+}
+
+// awaitNoPackets waits until a stopped agent's address has not received a packet for two probe
+// intervals. If the agent restarted earlier, it could refute a dead message that is still being
+// gossiped. Serf would then stop reconnecting, and the agent would not know its peers until a
+// periodic push/pull happened to select it.
+func (s *serfCluster) awaitNoPackets(name string) {
+	s.t.Helper()
+	conn, err := net.ListenPacket("udp", s.addr(name))
+	require.NoError(s.t, err)
+	defer conn.Close()
+	s.poll("the packets to "+name+" end", func() bool {
+		require.NoError(s.t, conn.SetReadDeadline(time.Now().Add(time.Second)))
+		_, _, err := conn.ReadFrom(make([]byte, 1))
+		return errors.Is(err, os.ErrDeadlineExceeded)
+	})
 }
