@@ -102,3 +102,26 @@ func TestClusterRecoversFromAnOverload(t *testing.T) {
 	}
 	require.Empty(t, limits)
 }
+
+// The reaction to a crash can overload a small cluster on slow CPUs too, so its nodes must be able to
+// back off as far as the nodes of a large one. Single runs vary, so most of them must be timely.
+func TestSmallClusterRecoversFromAnOverload(t *testing.T) {
+	limits := map[string]float64{"whole": 15, "rest": 35}
+	for _, size := range []int{8, 24} {
+		e := &Experiment{Name: "overload-small", Size: size, Unformed: true, Run: overload(2, kill(1))}
+		const numRuns = 7
+		numTimely := map[string]int{}
+		for seed := range uint64(numRuns) {
+			Job{Variant: Variant{Name: Ours}, Seed: seed + 1}.Do(t, e, nil, func(o Outcome) {
+				for figure, limit := range limits {
+					if value := o.Values[figure]; value != notReached && value < limit {
+						numTimely[figure]++
+					}
+				}
+			})
+		}
+		for figure, limit := range limits {
+			require.Greater(t, numTimely[figure], numRuns/2, "%d nodes: runs with %s below %v s", size, figure, limit)
+		}
+	}
+}
