@@ -63,6 +63,27 @@ func TestDelayAllowanceIsMedianOfRecentDelays(t *testing.T) {
 	}
 }
 
+// Two attempts of the final probe must fit into the bound of a suspicion, whatever the timing.
+func TestDelayAllowanceLimitFollowsSuspicionBound(t *testing.T) {
+	shortSuspicion := DefaultLANConfig()
+	shortSuspicion.SuspicionMult = 3
+	shortSuspicion.ProbeTimeout = 900 * time.Millisecond
+	require.Equal(t, 3700*time.Millisecond, maxDelayAllowance(shortSuspicion))
+	require.Equal(t, 1750*time.Millisecond, maxDelayAllowance(DefaultFastConfig()))
+	for _, cfg := range []*Config{DefaultLANConfig(), DefaultWANConfig(), DefaultLocalConfig()} {
+		require.Equal(t, 5*cfg.ProbeInterval, maxDelayAllowance(cfg))
+	}
+}
+
+// A round spends the allowance twice, so that time without responses does not show isolation.
+func TestDelayAllowancePostponesIsolation(t *testing.T) {
+	c := newProbingCore(t)
+	c.setAckDelays(time.Minute)
+	isolatedAt := c.now.add(13 * c.cfg.ProbeInterval)
+	require.False(t, c.health.packetsBlocked(isolatedAt))
+	require.True(t, c.health.packetsBlocked(isolatedAt+1))
+}
+
 func TestDelayAllowanceIsSuspendedByOneTimelyAck(t *testing.T) {
 	const roundTrip = 1200 * time.Millisecond
 	c := newProbingCore(t)

@@ -65,19 +65,40 @@ func TestSlowAcksAreForgottenAfterLoad(t *testing.T) {
 	}
 }
 
-// The delays build up slowly, so that the nodes keep measuring them, until a round trip takes 12 s or
-// more. The attempts of a final probe must not wait that long.
+// The attempts of a final probe must not wait for as long as the acks take, however slow those are.
 func TestSlowAcksDoNotProlongSuspicionBeyondBound(t *testing.T) {
-	t.Parallel()
 	const numNodes = 5
-	const maxTimeout = 24 * time.Second
-	// The bound of guarantee 4 is M + S + 10 I + n × 2 ms; see compare/sim/search/bounds.md.
-	const bound = maxTimeout + 4*time.Second + 10*time.Second + numNodes*2*time.Millisecond
+	for _, tc := range []struct {
+		name          string
+		suspicionMult int
+		probeTimeout  time.Duration
+	}{
+		{"LAN preset", 4, 500 * time.Millisecond},
+		{"short suspicion, long probe timeout", 3, 900 * time.Millisecond},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
+			longest := longestSuspicionWithSlowAcks(t, numNodes, func(cfg *memberlist.Config) {
+				cfg.SuspicionMult = tc.suspicionMult
+				cfg.ProbeTimeout = tc.probeTimeout
+			})
+			minTimeout := time.Duration(tc.suspicionMult) * time.Second
+			maxTimeout := 6 * minTimeout
+			require.Greater(t, longest, maxTimeout, "no suspicion has come near the bound")
+			// The bound of guarantee 4 is M + S + 10 I + n × 2 ms; see compare/sim/search/bounds.md.
+			require.LessOrEqual(t, longest, maxTimeout+minTimeout+10*time.Second+numNodes*2*time.Millisecond)
+		})
+	}
+}
+
+// longestSuspicionWithSlowAcks returns the duration of the longest suspicion in several clusters, in
+// which the delays build up until a round trip takes 12 s or more, and a host then vanishes.
+func longestSuspicionWithSlowAcks(t *testing.T, numNodes int, timing option) (longest time.Duration) {
 	var recorder changeRecorder
 	for run := range uint64(numRuns(7, 30)) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.network.Seed(c.seed<<8 + run)
-			c.grow(numNodes, noCompression, func(cfg *memberlist.Config) { cfg.Events = &recorder })
+			c.grow(numNodes, timing, noCompression, func(cfg *memberlist.Config) { cfg.Events = &recorder })
 			for latency := time.Second; latency <= 6*time.Second; latency += time.Second {
 				c.network.SetLatency(latency, 2*time.Second)
 				time.Sleep(time.Minute)
@@ -87,10 +108,8 @@ func TestSlowAcksDoNotProlongSuspicionBeyondBound(t *testing.T) {
 			time.Sleep(3 * time.Minute)
 		})
 	}
-	var longest time.Duration
 	for _, change := range recorder.changes {
 		longest = max(longest, change.SuspectFor)
 	}
-	require.Greater(t, longest, maxTimeout, "no suspicion has come near the bound")
-	require.LessOrEqual(t, longest, bound)
+	return longest
 }
