@@ -93,11 +93,12 @@ func TestDelayAllowanceIsSuspendedByOneTimelyAck(t *testing.T) {
 	require.False(t, c.probeWithDelay(roundTrip), "the next slow ack restores the allowance")
 }
 
-// A sole survivor receives no acks that could lower the allowance.
+// Only acks by packet can lower the allowance, so responses on streams must not keep it in force.
 func TestDelayAllowanceExpiresWithoutResponses(t *testing.T) {
 	c := newProbingCore(t)
 	c.setAckDelays(3 * time.Second)
 	expiresAt := c.now.add(20 * c.cfg.ProbeInterval)
+	c.health.recordStreamResponse(expiresAt, c.find("a").node)
 	require.Equal(t, 3*time.Second, c.health.delayAllowance(expiresAt))
 	require.Zero(t, c.health.delayAllowance(expiresAt+1))
 }

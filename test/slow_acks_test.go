@@ -65,6 +65,20 @@ func TestSlowAcksAreForgottenAfterLoad(t *testing.T) {
 	}
 }
 
+// Packets are blocked from the end of the load on, so the nodes do not get any further samples.
+func TestSlowAcksAreForgottenWhilePacketsAreBlocked(t *testing.T) {
+	t.Parallel()
+	median := medianOfRuns(t, 8, func(t *testing.T, c *cluster) time.Duration {
+		c.network.SetLatency(1500*time.Millisecond, 1500*time.Millisecond)
+		time.Sleep(2 * time.Minute)
+		c.network.SetLoss(1)
+		c.network.SetLatency(time.Millisecond, 0)
+		time.Sleep(time.Minute)
+		return measureRemoval(t, c, 1)
+	}, noCompression)
+	require.Less(t, median, 45*time.Second)
+}
+
 // The attempts of a final probe must not wait for as long as the acks take, however slow those are.
 func TestSlowAcksDoNotProlongSuspicionBeyondBound(t *testing.T) {
 	const numNodes = 5
