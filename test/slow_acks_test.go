@@ -67,29 +67,29 @@ func TestSlowAcksAreForgottenAfterLoad(t *testing.T) {
 
 // Packets are blocked from the end of the load on, so the nodes do not get any further samples.
 func TestSlowAcksAreForgottenWhilePacketsAreBlocked(t *testing.T) {
-	t.Parallel()
-	median := medianOfRuns(t, 8, func(t *testing.T, c *cluster) time.Duration {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.grow(8, noCompression)
 		c.network.SetLatency(1500*time.Millisecond, 1500*time.Millisecond)
 		time.Sleep(2 * time.Minute)
 		c.network.SetLoss(1)
 		c.network.SetLatency(time.Millisecond, 0)
 		time.Sleep(time.Minute)
-		return measureRemoval(t, c, 1)
-	}, noCompression)
-	require.Less(t, median, 45*time.Second)
+		require.Less(t, measureRemoval(t, c, 1), 56*time.Second, "the bound of guarantee 4")
+	})
 }
 
 // The attempts of a final probe must not wait for as long as the acks take, however slow those are.
 func TestSlowAcksDoNotProlongSuspicionBeyondBound(t *testing.T) {
 	const numNodes = 5
-	for _, tc := range []struct {
+	timings := []struct {
 		name          string
 		suspicionMult int
 		probeTimeout  time.Duration
 	}{
 		{"LAN preset", 4, 500 * time.Millisecond},
 		{"short suspicion, long probe timeout", 3, 900 * time.Millisecond},
-	} {
+	}
+	for _, tc := range timings[:numRuns(1, 2)] {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			longest := longestSuspicionWithSlowAcks(t, numNodes, func(cfg *memberlist.Config) {
