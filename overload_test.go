@@ -63,7 +63,8 @@ func TestDelayAllowanceIsMedianOfRecentDelays(t *testing.T) {
 	}
 }
 
-// Two attempts of the final probe must fit into the bound of a suspicion, whatever the timing.
+// The limit is five probe intervals, unless two attempts of the final probe would then exceed the
+// bound of a suspicion.
 func TestDelayAllowanceLimitFollowsSuspicionBound(t *testing.T) {
 	shortSuspicion := DefaultLANConfig()
 	shortSuspicion.SuspicionMult = 3
@@ -94,7 +95,7 @@ func TestDelayAllowanceIsSuspendedByOneTimelyAck(t *testing.T) {
 }
 
 // Only acks by packet can lower the allowance, so responses on streams must not keep it in force.
-func TestDelayAllowanceExpiresWithoutResponses(t *testing.T) {
+func TestDelayAllowanceExpiresDespiteStreamResponses(t *testing.T) {
 	c := newProbingCore(t)
 	c.setAckDelays(3 * time.Second)
 	expiresAt := c.now.add(20 * c.cfg.ProbeInterval)

@@ -48,9 +48,8 @@ func TestInstantArithmetic(t *testing.T) {
 	require.Greater(t, never, instant(0).add(250*365*24*time.Hour))
 }
 
-// IPv6 addresses are enclosed in brackets (W73).
 // A timer's channel is never closed, so a closed channel shows that no timer was started.
-func TestTimeAfterStartsNoTimerThatIsDue(t *testing.T) {
+func TestTimeAfterDoesNotStartDueTimer(t *testing.T) {
 	for _, d := range []time.Duration{0, -time.Second} {
 		_, isOpen := <-timeAfter(d)
 		require.False(t, isOpen)
@@ -62,6 +61,7 @@ func TestTimeAfterStartsNoTimerThatIsDue(t *testing.T) {
 	})
 }
 
+// IPv6 addresses are enclosed in brackets (W73).
 func TestHostPortBracketsIPv6(t *testing.T) {
 	require.Equal(t, "10.0.0.1:7946", joinHostPort(net.IP{10, 0, 0, 1}, 7946))
 	require.Equal(t, "10.0.0.1:7946", joinHostPort(net.IPv4(10, 0, 0, 1), 7946), "16-byte form")

@@ -41,15 +41,15 @@ func TestSlowAcksDoNotHoldUpDetection(t *testing.T) {
 	require.Zero(t, recorder.countTransitions(memberlist.StateDead, "n2", "n3", "n4", "n5"))
 }
 
-// The load ends when most hosts vanish, as at the end of a batch job. The survivors then get too few
-// acks to replace the delays that they have measured.
+// The load ends when most hosts vanish, as at the end of a batch job. The survivors then get too
+// few acks to replace the delays that they have measured.
 func TestSlowAcksAreForgottenAfterLoad(t *testing.T) {
 	for _, tc := range []struct {
 		name                 string
 		numNodes, numVictims int
 		limit                time.Duration
 	}{
-		{"sole survivor", 5, 4, 80 * time.Second}, // the bound of guarantee 4
+		{"sole survivor", 5, 4, 80 * time.Second},
 		{"few survivors", 8, 5, 36 * time.Second},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -105,8 +105,8 @@ func TestSlowAcksDoNotProlongSuspicionBeyondBound(t *testing.T) {
 	}
 }
 
-// longestSuspicionWithSlowAcks returns the duration of the longest suspicion in several clusters, in
-// which the delays build up until a round trip takes 12 s or more, and a host then vanishes.
+// longestSuspicionWithSlowAcks returns the duration of the longest suspicion in several clusters,
+// in which the delays build up until a round trip takes 12 s or more, and a host then vanishes.
 func longestSuspicionWithSlowAcks(t *testing.T, numNodes int, timing option) (longest time.Duration) {
 	var recorder changeRecorder
 	for run := range uint64(numRuns(7, 30)) {

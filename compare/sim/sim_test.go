@@ -103,8 +103,8 @@ func TestClusterRecoversFromAnOverload(t *testing.T) {
 	require.Empty(t, limits)
 }
 
-// The reaction to a crash can overload a small cluster on slow CPUs too, so its nodes must be able to
-// back off as far as the nodes of a large one. Single runs vary, so most of them must be timely.
+// The reaction to a crash can overload a small cluster on slow CPUs too, so its nodes must be able
+// to back off as far as the nodes of a large one. Single runs vary, so most of them must be timely.
 func TestSmallClusterRecoversFromAnOverload(t *testing.T) {
 	limits := map[string]float64{"whole": 15, "rest": 35}
 	for _, size := range []int{8, 24} {
