@@ -48,6 +48,7 @@ var releases = []string{
 	"0e430a7ebf7ad0fe9987778025ba7f11627f9d18",
 	"ddd7c6d38592365f3cb51464f716aaf17fc461cf",
 	"4c96308157a81d34989af5f81c322ebe5dc38b39",
+	"2e080ac9505489672de898eee11e77558ea6812f",
 	lastRelease,
 }
 
