@@ -96,6 +96,27 @@ func TestDocsNamesExist(t *testing.T) {
 	}
 }
 
+// The migration guide's search must find exactly the identifiers with which the rows below it begin.
+func TestDocsChecklistSearchMatchesRows(t *testing.T) {
+	_, section, _ := strings.Cut(readFile("docs/migrating.md"), "### By what your code uses\n")
+	section, _, _ = strings.Cut(section, "\n#")
+
+	var searched, listed []string
+	for _, m := range regexp.MustCompile(`-e '([^']+)'`).FindAllStringSubmatch(section, -1) {
+		searched = append(searched, strings.Split(m[1], "|")...)
+	}
+	_, rows, _ := strings.Cut(section, "---|\n")
+	for row := range strings.Lines(strings.TrimSpace(rows)) {
+		firstCell := strings.Split(row, "|")[1]
+		for identifier := range strings.SplitSeq(firstCell, ",") {
+			listed = append(listed, strings.Trim(identifier, " `"))
+		}
+	}
+	slices.Sort(listed)
+	require.NotEmpty(t, searched)
+	require.ElementsMatch(t, searched, slices.Compact(listed))
+}
+
 // Comments, tests and pages cite the rules of docs/reference/wire.md by number, such as W5.
 func TestDocsCitedWireRulesExist(t *testing.T) {
 	defined := make(map[string]bool)
