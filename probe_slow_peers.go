@@ -212,6 +212,16 @@ func (pp *peerPolicy) dialRuleFor(now instant, name string, seq uint32, round *p
 	return dialAlongside
 }
 
+// addDialCheck returns the time for a ping to a node that is gone and its ack, on a path with the
+// given round trip. On connections, such a ping first waits for a dial check, which takes another
+// round trip, but at most TCPTimeout.
+func (pp *peerPolicy) addDialCheck(roundTrip time.Duration) time.Duration {
+	if !pp.usesConnections {
+		return roundTrip
+	}
+	return roundTrip + min(roundTrip, pp.cfg.TCPTimeout)
+}
+
 // isConfirmedSuspect reports whether m is a suspect that has failed the probes of several members,
 // and needs no further confirmation.
 func isConfirmedSuspect(m *member) bool {
