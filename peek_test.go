@@ -39,6 +39,48 @@ func serveOnce(t *testing.T, handle func(net.Conn)) string {
 	return l.Addr().String()
 }
 
+// The cluster is large enough that a sort which is not stable would swap some of the pairs.
+func TestPeekListsClaimantDirectlyAfterMember(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		nodes := c.grow(10, routeByAddress)
+		seed := nodes[0].LocalNode().Address()
+		want := map[string][]string{nodes[0].config.Name: {seed}} // addresses by name
+		var duplicates []*Memberlist
+		for _, m := range nodes[1:] {
+			cfg := c.config(m.config.Name)
+			routeByAddress(cfg)
+			duplicate := c.start(cfg)
+			_, err := duplicate.Join([]string{seed})
+			require.NoError(t, err)
+			duplicates = append(duplicates, duplicate)
+			want[cfg.Name] = []string{m.LocalNode().Address(), duplicate.LocalNode().Address()}
+		}
+		peek := func() []NodeState {
+			found, err := Peek(t.Context(), seed, PeekOptions{Dial: func(_ context.Context, addr string) (net.Conn, error) {
+				return nodes[1].config.Transport.DialTimeout(addr, time.Second)
+			}})
+			require.NoError(t, err)
+			return found.Nodes
+		}
+		waitUntil(t, 5*time.Minute, "all claimants", func() bool { return len(peek()) == len(nodes)+len(duplicates) })
+		for _, duplicate := range duplicates {
+			require.NoError(t, duplicate.Shutdown())
+		}
+
+		listed := peek()
+		require.True(t, slices.IsSortedFunc(listed, func(a, b NodeState) int { return strings.Compare(a.Name, b.Name) }))
+		got := make(map[string][]string)
+		for _, n := range listed {
+			got[n.Name] = append(got[n.Name], n.Address())
+		}
+		require.Equal(t, want, got)
+
+		time.Sleep(3 * nodes[0].config.PushPullInterval)
+		requireLen(t, peek(), len(nodes))
+	})
+}
+
 func TestPeekErrorsNameCause(t *testing.T) {
 	ring := func(key string) *Keyring {
 		r, err := NewKeyring(nil, []byte(key))
