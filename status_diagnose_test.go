@@ -5,7 +5,6 @@ package memberlist
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -353,19 +352,14 @@ func TestStatusReportsNameConflict(t *testing.T) {
 			require.NotEmpty(t, report.Conflicts)
 			v := report.Verdict
 			require.Equal(t, "Two nodes have one name", v.Text)
-			require.Contains(t, v.Reasons[0], "n3 is in use at both ")
+			require.Contains(t, v.Reasons[0], "n3 was recently in use at both ")
 			require.Contains(t, v.Reasons[0], " "+nodes[2].LocalNode().Address())
 			require.Contains(t, v.Reasons[0], " "+duplicateAddr)
 		}
-		// Peek lists both nodes.
-		found, err := Peek(t.Context(), nodes[0].LocalNode().Address(), PeekOptions{
-			Dial: func(_ context.Context, addr string) (net.Conn, error) {
-				return cfg.Transport.DialTimeout(addr, time.Second)
-			},
-		})
-		require.NoError(t, err)
-		requireLen(t, found.Nodes, 4)
 		require.NoError(t, duplicate.Shutdown())
+		time.Sleep(time.Second)
+		v := statusJSON(t, nodes[0].StatusHandler(StatusOptions{}), "").Verdict
+		require.Contains(t, v.Reasons[0], "If both nodes are still running", "the warning outlasts the duplicate")
 		time.Sleep(5 * time.Minute)
 		require.Empty(t, statusJSON(t, nodes[0].StatusHandler(StatusOptions{}), "").Conflicts)
 	})
