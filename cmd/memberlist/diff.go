@@ -37,9 +37,7 @@ func differences(addrs []string, lists [][]nodeInfo) []difference {
 			if nodes[name] == nil {
 				nodes[name] = make([]*nodeInfo, len(lists))
 			}
-			if nodes[name][i] == nil { // of two nodes with one name, the first is the member
-				nodes[name][i] = &list[j]
-			}
+			nodes[name][i] = &list[j]
 		}
 	}
 	found := []difference{}

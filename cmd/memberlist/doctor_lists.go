@@ -27,8 +27,7 @@ type nodeList struct {
 	moved  map[int]string // by node number: addresses that differ from the index
 }
 
-// addList indexes nodes and returns them as a list. If two nodes share a name, the first one
-// counts.
+// addList indexes the nodes of a memberList, and returns them as a list.
 func (r *nodeIndex) addList(nodes []memberlist.NodeState) *nodeList {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -42,9 +41,6 @@ func (r *nodeIndex) addList(nodes []memberlist.NodeState) *nodeList {
 		}
 		for number >= len(l.states) {
 			l.states = append(l.states, 0)
-		}
-		if l.states[number] != 0 {
-			continue
 		}
 		l.states[number] = byte(n.State) + 1
 		if addr := n.Address(); addr != r.addrs[number] {

@@ -62,7 +62,7 @@ func (f *filter) selector() (func(nodeInfo) bool, error) {
 }
 
 // list fetches a node's member list. It returns the selected nodes and the complete result.
-func (c *command) list(ctx context.Context, addr string, wanted func(nodeInfo) bool) ([]nodeInfo, *memberlist.PeekResult, error) {
+func (c *command) list(ctx context.Context, addr string, wanted func(nodeInfo) bool) ([]nodeInfo, *memberList, error) {
 	found, err := c.peek(ctx, addr)
 	if err != nil {
 		return nil, nil, err
@@ -76,14 +76,19 @@ func (c *command) list(ctx context.Context, addr string, wanted func(nodeInfo) b
 	return lines, found, nil
 }
 
-func (c *command) printNodes(lines []nodeInfo) error {
+// printNodes prints a table of members, followed by their claimants.
+func (c *command) printNodes(lines []nodeInfo, claimants []claimant) error {
 	rows := make([][]string, len(lines))
 	for i, l := range lines {
 		rows[i] = []string{
 			printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), metaText(l.Meta),
 		}
 	}
-	return c.table("NAME\tADDRESS\t"+c.colorize("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows)
+	if err := c.table("NAME\tADDRESS\t"+c.colorize("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows); err != nil {
+		return err
+	}
+	c.printClaimants(claimants)
+	return nil
 }
 
 func (c *command) members(ctx context.Context, args []string) (int, error) {
@@ -105,10 +110,11 @@ func (c *command) members(ctx context.Context, args []string) (int, error) {
 	if slices.ContainsFunc(lines, func(l nodeInfo) bool { return l.State == "suspect" || l.State == "dead" }) {
 		status = exitProblem
 	}
+	claimants := found.claimantsOf(lines)
 	if c.json {
 		return status, c.printJSON(map[string]any{
-			"version": jsonVersion, "addr": found.Addr, "nodes": lines, "user_state_bytes": found.UserStateLen,
+			"version": jsonVersion, "addr": found.Addr, "nodes": lines, "claimants": claimants, "user_state_bytes": found.UserStateLen,
 		}, "  ")
 	}
-	return status, c.printNodes(lines)
+	return status, c.printNodes(lines, claimants)
 }

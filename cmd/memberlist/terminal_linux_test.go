@@ -7,13 +7,16 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/memberlist/memberlist"
 )
 
 // On a terminal, watch repeatedly redraws a colored table. TestAgentAndWatch covers the line output
-// that it uses otherwise.
+// that it uses otherwise. The table and the count omit a claimant.
 func TestWatchOnATerminal(t *testing.T) {
 	t.Parallel()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -26,7 +29,16 @@ func TestWatchOnATerminal(t *testing.T) {
 	require.NoError(t, err)
 	defer terminal.Close()
 
-	watch := cliCommand(t.Context(), "watch", "-interval", "50ms", startNode(t, "a").LocalNode().Address())
+	patient := func(cfg *memberlist.Config) { cfg.ProbeTimeout, cfg.PushPullInterval = generousTimeout, time.Hour }
+	a := startNode(t, "a", patient)
+	join(t, startNode(t, "x", patient), a)
+	join(t, startNode(t, "x", patient), a)
+	await(t, func() bool {
+		found, err := memberlist.Peek(t.Context(), addrOf(a), memberlist.PeekOptions{})
+		return err == nil && len(found.Nodes) == 3
+	})
+
+	watch := cliCommand(t.Context(), "watch", "-interval", "50ms", addrOf(a))
 	watch.Env = append(watch.Env, "TERM=xterm", "NO_COLOR=")
 	watch.Stdout = terminal
 	require.NoError(t, watch.Start())
@@ -38,6 +50,10 @@ func TestWatchOnATerminal(t *testing.T) {
 		shown.Write(buf[:n])
 	}
 	require.Contains(t, shown.String(), "\x1b[32malive\x1b[0m")
+	frame := strings.Split(shown.String(), "\x1b[H\x1b[2J")[1]
+	require.Contains(t, frame, " 2 nodes ")
+	require.Equal(t, 1, strings.Count(frame, "\nx "), frame)
+	require.Contains(t, frame, "used the name x")
 	interrupt(t, watch)
 }
 

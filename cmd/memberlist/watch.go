@@ -33,11 +33,11 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
-		now, _, err := c.list(ctx, addrs[0], wanted)
+		now, found, err := c.list(ctx, addrs[0], wanted)
 		if errors.Is(err, memberlist.ErrDecrypt) && c.keyFile != "" {
 			// The keys may have been rotated, so read the file again.
 			if c.ring, err = c.readKeys(); err == nil {
-				now, _, err = c.list(ctx, addrs[0], wanted)
+				now, found, err = c.list(ctx, addrs[0], wanted)
 			}
 		}
 		if ctx.Err() != nil {
@@ -52,7 +52,7 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 		if c.json || !c.onTerminal() {
 			err = c.printChanges(changes)
 		} else {
-			err = c.redraw(addrs[0], now, recent)
+			err = c.redraw(addrs[0], now, found.claimantsOf(now), recent)
 		}
 		if err != nil {
 			return 0, err
@@ -105,9 +105,9 @@ func (c *command) printChanges(changes []change) error {
 }
 
 // redraw clears the terminal, and prints the member list and the latest changes.
-func (c *command) redraw(addr string, now []nodeInfo, recent []change) error {
+func (c *command) redraw(addr string, now []nodeInfo, claimants []claimant, recent []change) error {
 	fmt.Fprintf(c.out, "\x1b[H\x1b[2J%s  %s  %s\n\n", printable(addr), count(len(now), "node"), time.Now().Format(time.TimeOnly))
-	if err := c.printNodes(now); err != nil {
+	if err := c.printNodes(now, claimants); err != nil {
 		return err
 	}
 	fmt.Fprintln(c.out)

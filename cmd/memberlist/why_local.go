@@ -17,7 +17,7 @@ import (
 
 // classifyAddrs reports whether some member of a list has a routable address, and whether such an
 // address belongs to another host.
-func classifyAddrs(list *memberlist.PeekResult) (hasRoutable, hasRemote bool) {
+func classifyAddrs(list *memberList) (hasRoutable, hasRemote bool) {
 	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
 	for i := range list.Nodes {
 		if n := &list.Nodes[i]; n.State != memberlist.StateLeft && !isLocalAddr(n.Address()) {

@@ -26,8 +26,10 @@ type incident struct {
 
 const (
 	crashAdvice   = "Check the application's log for a crash and the kernel log for an out-of-memory kill."
-	endedAdvice   = crashAdvice + " Then restart {it|them}. If {it is|they are} still running, a firewall rejects {its port|their ports}."
+	endedAdvice   = crashAdvice + " Then restart {it|them} if needed. If {it is|they are} still running, a firewall rejects {its port|their ports}."
 	removedAdvice = "No action is needed, because {it is no longer a member|they are no longer members}."
+
+	movedSummary = "WHO moved to {a new address|new addresses}WHERE"
 )
 
 // The advice for what is inferred from missing responses. Several causes fit each observation, so
@@ -73,8 +75,19 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"WHO restarted at {a new address|new addresses}WHERE",
 		"This is normal when hosts or containers are replaced. If it was not planned, find out why the old {process|processes} exited."},
 	{kindMoved, variantRan}: {
-		"WHO moved to {a new address|new addresses}WHERE",
+		movedSummary,
 		"This is normal when hosts or containers are replaced, or when a host's address changes."},
+	{kindMoved, variantTakeover}: {
+		movedSummary,
+		"This is normal when a process is replaced, as in a start-first update. If it was not planned, find out why the old " +
+			"{process|processes} stopped responding, and run doctor to check for a duplicate name."},
+	{kindMoved, variantHandover}: {
+		movedSummary,
+		"No action is needed: the old {process|processes} called Leave after the new {one|ones} had started."},
+	{kindMoved, variantPendingTakeover}: {
+		"WHO {is|are} probably moving to {a new address|new addresses}WHERE: {a second process has its name|other processes have their names}, " +
+			"and the old {one does|ones do} not respond",
+		"This is normal in a start-first update. Run this command again in a few seconds."},
 	{kindCertificate, variantNone}:           {rejectedSummary, undecidedAdvice},
 	{kindCertificate, variantRejecting}:      {rejectingSummary, undecidedAdvice},
 	{kindCertificate, variantBadCertificate}: {rejectedSummary, badCertificateAdvice},
@@ -103,6 +116,9 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindFrozen, variantHung}: {
 		"WHO {is|are} STATE; {its host accepts|their hosts accept} connections, but the {process does|processes do} not respond",
 		"Check whether the {process is|processes are} hung or stopped, and read {its log|their logs} before you restart {it|them}. " + lossAdvice},
+	{kindFrozen, variantTakeover}: {
+		movedSummary + "; the old {address accepts|addresses accept} connections, but the {process does|processes do} not respond",
+		"Check whether the old {process is|processes are} hung or stopped, and end {it|them}, or two nodes may have one name."},
 	{kindSlow, variantNone}: {
 		"WHO stalled repeatedly, for LASTED in total",
 		"The process probably gets too little CPU time. Raise the container's CPU limit, or move other work off the host."},
@@ -350,6 +366,8 @@ func (h *history) deathText() string {
 	switch {
 	case h.first.kind == kindLeft:
 		return ""
+	case h.first.variant == variantHandover:
+		return "{The old process|The first of the old processes} left the cluster gracefully at " + declared
 	case h.first.kind == kindSplit || h.numOutages > 1 && wasSuspect:
 		return fmt.Sprintf("The first suspicion was at %s and the first death at %s", suspected, declared)
 	case wasSuspect:
@@ -377,6 +395,8 @@ func (h *history) rejoinText() string {
 		return "{It has|They have} not rejoined"
 	case h.rejoinedAt == never:
 		return "{It has|They have} since rejoined"
+	case h.numOutages == 1 && h.first.wasTakenOver && h.first.variant != variantTakeover:
+		return "Another process took over its name at " + h.clock(h.rejoinedAt)
 	}
 	return "{It rejoined at|They had all rejoined by} " + h.clock(h.rejoinedAt)
 }
@@ -385,7 +405,7 @@ func (h *history) rejoinText() string {
 // restarted, and otherwise "". Such a stall is known from the member's journal file.
 func (ev *evidence) priorStallText(group []*outage) string {
 	o := group[0]
-	if len(group) > 1 || o.kind != kindRestarted && o.kind != kindMoved {
+	if len(group) > 1 || o.kind != kindRestarted && o.kind != kindMoved || o.wasTakenOver {
 		return ""
 	}
 	stalled, _ := overlap(ev.member(o.name).stalls, o.onsetAt-time.Minute, o.declaredAt)

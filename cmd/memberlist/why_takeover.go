@@ -1,0 +1,152 @@
+package main
+
+// This file deals, for the why command, with two processes that had one name at the same time, as
+// in a start-first update. When the old process stops responding, the new one takes over the name.
+// The new process ran throughout that outage, but its journal does not explain it.
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// recentTakeover is how long after a takeover the former address is queried, even if the member
+// list does not have a claimant there. Later, that address is likely to have been reassigned.
+const recentTakeover = 5 * time.Minute
+
+// queryOtherProcesses queries the processes that can explain a member's outage: the claimant to the
+// name of a suspect member, and the process from which a member has taken over its name. isTaken
+// holds the addresses of the live members.
+func (s *survey) queryOtherProcesses(ctx context.Context, claimants []claimant, isTaken map[string]bool) {
+	claimedAt := make(map[string]string) // by name
+	for _, other := range claimants {
+		claimedAt[other.Name] = other.Addr
+	}
+	moves := s.latestMoves()
+	var others []*observer
+	for _, m := range s.observers {
+		m.findRuns()
+		addr := ""
+		switch move := moves[m.name]; {
+		case m.state == memberlist.StateSuspect:
+			addr = claimedAt[m.name]
+		case move != nil && m.tookOver(move, move.at) && (move.at > -recentTakeover || move.source == claimedAt[m.name]):
+			addr = move.source
+		}
+		_, err := netip.ParseAddrPort(addr) // a journal can contain any text
+		if err == nil && !isTaken[addr] && len(others) < maxClaimants {
+			// It has usually stopped, so it gets the short timeout of a dead member.
+			m.otherProcess = &observer{name: m.name, addr: addr, state: memberlist.StateDead}
+			others = append(others, m.otherProcess)
+		}
+	}
+	s.queryRound(ctx, others)
+}
+
+// latestMoves returns the latest entry about each member's change of address, by name.
+func (s *survey) latestMoves() map[string]*journalEntry {
+	moves := make(map[string]*journalEntry)
+	for _, o := range s.observers {
+		for i := range o.entries {
+			e := &o.entries[i]
+			if latest := moves[e.about]; e.reason == memberlist.ReasonReplaced && (latest == nil || e.at > latest.at) {
+				moves[e.about] = e
+			}
+		}
+	}
+	return moves
+}
+
+// discardClaimantsJournals marks a dead member as replaced if a claimant has responded at its
+// address. A response does not name its sender, but a journal begins with its owner's start.
+func (s *survey) discardClaimantsJournals(claimants []claimant) {
+	isClaimed := make(map[string]bool) // by address
+	for _, other := range claimants {
+		isClaimed[other.Addr] = true
+	}
+	for _, o := range s.observers {
+		hasResponded := o.result == queryOK || o.result == queryFailed
+		if o.state == memberlist.StateDead && isClaimed[o.addr] && hasResponded && !o.ownsJournal() {
+			*o = observer{name: o.name, addr: o.addr, state: o.state, result: queryReplaced, mayBeElsewhere: o.mayBeElsewhere}
+		}
+	}
+}
+
+// tookOver reports whether a move gave the member's name to a process that was already running at
+// the given time. A process that changes its own address records that change.
+func (o *observer) tookOver(move *journalEntry, at time.Duration) bool {
+	i := slices.IndexFunc(o.runs, func(run processRun) bool { return run.from < at && move.at <= run.to })
+	return i >= 0 && o.addr != move.source && !slices.ContainsFunc(o.entries, func(e journalEntry) bool {
+		isOwnMove := e.about == o.name && e.reason == memberlist.ReasonMoved
+		return isOwnMove && e.at >= o.runs[i].from && e.at < move.at+o.interval
+	})
+}
+
+// takeoverCause returns the cause of an outage that ended when a running process took over the
+// member's name. The cause is the move itself, unless the former process still exists and shows a
+// fault. c holds the period of the outage.
+func (ev *evidence) takeoverCause(m *observer, o *outage, c cause, move *journalEntry, restartDeadline time.Duration) cause {
+	c.kind, c.variant = kindMoved, variantTakeover
+	switch former := m.otherProcess; {
+	case o.isLeave():
+		c.variant = variantHandover
+	case former == nil || former.addr != move.source:
+	case former.result == queryHung:
+		c.kind = kindFrozen
+	case former.ownsJournal() && former.ranSince(o.onsetAt):
+		if fault := ev.faultDuring(former, o); fault.kind != kindUnknown {
+			c = fault
+			c.from = min(c.from, o.suspectedAt)
+		}
+	}
+	c.formerAddr, c.newAddr, c.wasTakenOver = move.source, ev.addrAfter(move, restartDeadline), true
+	return c
+}
+
+// faultDuring returns the stall or the network fault that a process recorded during an outage. The
+// kind is kindUnknown if there is none. A takeover can end an outage within moments, so the fault
+// need not cover much of it.
+func (ev *evidence) faultDuring(process *observer, o *outage) cause {
+	until := o.declaredAt
+	if o.rejoinedAt != never {
+		until = o.rejoinedAt
+	}
+	_, stall := overlap(process.stalls, o.onsetAt, until)
+	// The start of an inferred silence is an estimate, which is late if the probes have slowed down.
+	_, silence := overlap(process.silences, o.onsetAt, until+ev.intervals(15))
+	switch {
+	case stall.lasted >= 3*ev.interval/2 && 2*stall.lasted > silence.lasted:
+		return stallCause(stall)
+	case silence.lasted > 0:
+		return ev.silenceCause(process, silence)
+	}
+	return cause{kind: kindUnknown}
+}
+
+// successorFaults finds the faults of the processes that took over a name. Such a fault did not
+// cause the outage, but can have prolonged it.
+func (ev *evidence) successorFaults(outages []*outage) (found []*outage) {
+	for _, o := range outages {
+		if !o.wasTakenOver {
+			continue
+		}
+		fault := ev.faultDuring(ev.member(o.name), o)
+		if fault.kind != kindUnknown && fault.from < o.rejoinedAt {
+			found = append(found, survivedOutage(o.name, fault))
+		}
+	}
+	return found
+}
+
+// isBeingTakenOver reports whether a suspect member's process is gone or out of reach while a
+// claimant is running. The peers then accept the claimant within seconds.
+func (o *observer) isBeingTakenOver() bool {
+	other := o.otherProcess
+	if other == nil || o.state != memberlist.StateSuspect || (o.result != queryRefused && o.result != queryUnreachable) {
+		return false
+	}
+	return other.result == queryOK && (other.ownsJournal() || !other.hasJournal)
+}
