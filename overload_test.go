@@ -125,3 +125,37 @@ func TestDelayAllowanceGrowsWithLateDirectAcks(t *testing.T) {
 	}
 	require.Equal(t, roundTrip, c.health.delayAllowance(c.now))
 }
+
+// An ack that precedes the ping-reqs has not been relayed, so its whole delay counts even if it has
+// no digest, like the acks of hashicorp/memberlist.
+func TestDelayAllowanceHoldsWithDirectAcksWithoutDigest(t *testing.T) {
+	const roundTrip = 2 * time.Second
+	c := newProbingCore(t)
+	c.setAckDelays(roundTrip)
+	for range c.health.ackDelays {
+		probe := c.startProbeOf("x")
+		c.advanceAndSend(roundTrip, nil)
+		require.Zero(t, probe.indirectAt, "the ack must precede the ping-reqs")
+		c.receiveAck(probe)
+		require.Equal(t, roundTrip, c.health.delayAllowance(c.now))
+	}
+}
+
+// Up to half of all acks take longer than the median, so they must not count as late.
+func TestDelayAllowanceLeavesMarginBeforeAckIsLate(t *testing.T) {
+	const usualDelay = 2 * time.Second
+	c := newProbingCore(t)
+	c.setAckDelays(usualDelay)
+	require.False(t, c.probeWithDelay(usualDelay+c.cfg.ProbeTimeout/2))
+	require.Equal(t, 1, c.health.costFactor(c.now))
+}
+
+// The path through a relay is slow too, so the wait after the ping-reqs also gets the allowance.
+func TestDelayAllowanceExtendsWaitForRelays(t *testing.T) {
+	const allowance = 2 * time.Second
+	c := newProbingCore(t)
+	c.setAckDelays(allowance)
+	probe := c.startProbeOf("x")
+	usualWait := c.cfg.ProbeInterval - c.cfg.ProbeTimeout
+	require.Equal(t, usualWait+allowance, probe.deadline.sub(probe.directDeadline))
+}
