@@ -54,7 +54,7 @@ func main() {
 	report.OutVar(&o.out, "`directory` for performance.txt and performance.json")
 	flag.StringVar(&o.profile, "profile", "", "write profiles of this library to `directory` instead of comparing")
 	flag.StringVar(&o.against, "against", "", "report rows whose cost relative to hashicorp/memberlist is over 10 % higher than in this performance.json `file`")
-	flag.StringVar(&o.confirm, "confirm", "", "with -against, report a row only if it also costs over 10 % more than at this `commit`, in the same run")
+	flag.StringVar(&o.confirm, "confirm", "", "with -against, measure this `commit` again instead of relying on the recorded figures, and report rows that cost over 10 % more than there")
 	flag.StringVar(&o.ref, "ref", "", "compare with this `commit` of this library instead of hashicorp/memberlist")
 	flag.IntVar(&o.rounds, "rounds", 0, "`number` of rounds, instead of three or seven")
 	flag.DurationVar(&o.idle, "idle", 0, "measure idle clusters in rounds of this `duration`, and write idle.txt")

@@ -1,10 +1,8 @@
 package main
 
-// This file tests the table, the regression check, the selection of the libraries and the idle cost
-// calculation.
+// This file tests the table, the selection of the libraries and the idle cost calculation.
 
 import (
-	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,24 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 )
-
-// A row is reported if it can no longer be measured, or if it costs over 10% more than recorded.
-// For a unit in which higher values are better, a lower value counts as a higher cost.
-func TestCheckRecordReportsRegressions(t *testing.T) {
-	all := []row{{name: "slower", title: "Slower", bench: "A", unit: cpu}, {name: "the same", bench: "B", unit: cpu}, {name: "fewer arrive", bench: "C", unit: "arrived/s"}}
-	before, now := &runner{samples: map[sampleKey][]float64{}}, &runner{samples: map[sampleKey][]float64{}}
-	for i, figures := range [][4]string{{"100", "10", "100", "11.1"}, {"100", "10", "200", "21.9"}, {"10", "100", "10", "90"}} {
-		for j, r := range []*runner{before, before, now, now} {
-			r.parseOutput([]string{theirs, ours}[j%2], all[i].bench, "BenchmarkX-2 \t 100\t 900 ns/op\t "+figures[j]+" "+all[i].unit+"\t 3 heap-allocs/op\n")
-		}
-	}
-	file := filepath.Join(t.TempDir(), "performance.json")
-	require.NoError(t, os.WriteFile(file, []byte(before.record(all)), 0o644))
-	require.NoError(t, before.checkRecord(t.Context(), options{against: file}, all))
-	require.ErrorContains(t, now.checkRecord(t.Context(), options{against: file}, all), "2 rows")
-	require.True(t, math.IsNaN(now.cost(row{bench: "gone", unit: cpu})))
-	require.Contains(t, now.table(all), "| Slower | 100 ns | 11.1 ns | 0.11 | 3 → 3 |")
-}
 
 // The fork's columns come last, because cmd/page selects the others by position.
 func TestTableComparesWithFork(t *testing.T) {

@@ -120,20 +120,33 @@ func (r *runner) costRelativeTo(library string, row row) float64 {
 	return ratio
 }
 
-// runRounds measures the rows count times with each library, rotating which library runs first.
+// runRounds measures the rows count times with each library. If quick is set, it measures the slow
+// rows only once.
 func (r *runner) runRounds(ctx context.Context, count int, rows []row, quick bool) error {
 	for n := range count {
 		log.Printf("round %d of %d", n+1, count)
-		seen := map[string]bool{}
-		for _, row := range rows {
-			if seen[row.bench] || quick && row.slow && n > 0 {
-				continue
-			}
-			seen[row.bench] = true
-			for i := range r.roles {
-				if err := r.measure(ctx, r.roles[(i+n)%len(r.roles)], row); err != nil {
-					return err
-				}
+		if err := r.runRound(ctx, n, rows); err != nil {
+			return err
+		}
+		if quick {
+			rows = slices.DeleteFunc(slices.Clone(rows), func(row row) bool { return row.slow })
+		}
+	}
+	return nil
+}
+
+// runRound measures each row with one library directly after the other. The number of the round, n,
+// determines which library runs first.
+func (r *runner) runRound(ctx context.Context, n int, rows []row) error {
+	seen := map[string]bool{}
+	for _, row := range rows {
+		if seen[row.bench] {
+			continue
+		}
+		seen[row.bench] = true
+		for i := range r.roles {
+			if err := r.measure(ctx, r.roles[(i+n)%len(r.roles)], row); err != nil {
+				return err
 			}
 		}
 	}
