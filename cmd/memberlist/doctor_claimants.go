@@ -190,6 +190,11 @@ func (p *checkedClaimant) classify(seeds []*checkedNode) claimantStatus {
 		return claimantUnknown
 	case p.err == nil, isRefused(p.err), errors.As(p.err, new(*memberlist.UnknownProtocolError)):
 		return claimantStopped
+	case errors.As(p.err, new(x509.HostnameError)):
+		// Nodes need not verify names, so the certificate alone does not rule out the claimant.
+		if hasLiveMemberAt(p.Addr, seeds) {
+			return claimantStopped
+		}
 	case isCredentialError(p.err) && !hasLiveMemberAt(p.Addr, seeds):
 		return claimantRejecting
 	}
@@ -197,13 +202,10 @@ func (p *checkedClaimant) classify(seeds []*checkedNode) claimantStatus {
 }
 
 // isCredentialError reports whether a node responded, but a key or a certificate kept this command
-// from reading its name, as can happen during a rotation. The errors that point to a node with
-// another name, or in another cluster, do not count.
+// from reading its name, as can happen during a rotation. A node that rejects the request for being
+// encrypted, or for being plaintext, does not count, because the members accept that request.
 func isCredentialError(err error) bool {
-	switch {
-	case errors.As(err, new(x509.HostnameError)):
-		return false
-	case errors.Is(err, memberlist.ErrEncrypted), errors.Is(err, memberlist.ErrNotEncrypted):
+	if errors.Is(err, memberlist.ErrEncrypted) || errors.Is(err, memberlist.ErrNotEncrypted) {
 		return !errors.As(err, new(*memberlist.RemoteError))
 	}
 	return errors.Is(err, memberlist.ErrDecrypt) || handshakeFaultOf(err) != handshakeNoFault
@@ -292,6 +294,6 @@ func skippedClaimantsNote(pass *passResult) string {
 		return ""
 	}
 	return fmt.Sprintf("The lists name %d processes that recently used a member's name, but doctor checks only %d, which is its limit. "+
-		"The others may be running. Run doctor again for another sample, or list them with the members command.",
+		"The others may be running. To check another random selection, run doctor again.",
 		len(pass.claimants)+pass.numSkippedClaimants, len(pass.claimants))
 }

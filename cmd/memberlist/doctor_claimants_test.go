@@ -252,17 +252,18 @@ func TestClaimantStatusFollowsFromError(t *testing.T) {
 		err  error
 		want claimantStatus
 	}{
-		"refused":                        {"10.0.0.1:2", unreachable(syscall.ECONNREFUSED), claimantStopped},
-		"refused by this host":           {"127.0.0.1:2", unreachable(syscall.ECONNREFUSED), claimantUnknown},
-		"another service":                {"10.0.0.1:2", &memberlist.UnknownProtocolError{}, claimantStopped},
-		"no route":                       {"10.0.0.1:2", unreachable(syscall.EHOSTUNREACH), claimantUnknown},
-		"hung, or behind a proxy":        {"10.0.0.1:2", memberlist.ErrTimeout, claimantUnknown},
-		"rejects the certificate":        {"10.0.0.1:2", alert, claimantRejecting},
-		"has an unknown CA":              {"10.0.0.1:2", x509.UnknownAuthorityError{}, claimantRejecting},
-		"has another name's certificate": {"10.0.0.1:2", x509.HostnameError{}, claimantUnknown},
-		"responds in plaintext":          {"10.0.0.1:2", memberlist.ErrNotEncrypted, claimantRejecting},
-		"rejects encryption":             {"10.0.0.1:2", errors.Join(memberlist.ErrEncrypted, &memberlist.RemoteError{}), claimantUnknown},
-		"a member with another key":      {"10.0.0.1:3", memberlist.ErrDecrypt, claimantUnknown},
+		"refused":                           {"10.0.0.1:2", unreachable(syscall.ECONNREFUSED), claimantStopped},
+		"refused by this host":              {"127.0.0.1:2", unreachable(syscall.ECONNREFUSED), claimantUnknown},
+		"another service":                   {"10.0.0.1:2", &memberlist.UnknownProtocolError{}, claimantStopped},
+		"no route":                          {"10.0.0.1:2", unreachable(syscall.EHOSTUNREACH), claimantUnknown},
+		"hung, or behind a proxy":           {"10.0.0.1:2", memberlist.ErrTimeout, claimantUnknown},
+		"rejects the certificate":           {"10.0.0.1:2", alert, claimantRejecting},
+		"has an unknown CA":                 {"10.0.0.1:2", x509.UnknownAuthorityError{}, claimantRejecting},
+		"has another name's certificate":    {"10.0.0.1:2", x509.HostnameError{}, claimantUnknown},
+		"a member with its own certificate": {"10.0.0.1:3", x509.HostnameError{}, claimantStopped},
+		"responds in plaintext":             {"10.0.0.1:2", memberlist.ErrNotEncrypted, claimantRejecting},
+		"rejects encryption":                {"10.0.0.1:2", errors.Join(memberlist.ErrEncrypted, &memberlist.RemoteError{}), claimantUnknown},
+		"a member with another key":         {"10.0.0.1:3", memberlist.ErrDecrypt, claimantUnknown},
 	} {
 		member := &checkedNode{nodeInfo: nodeInfo{Name: "x", Addr: "10.0.0.1:1"}}
 		p := &checkedClaimant{checkedNode: member.atAddr(test.addr), member: member}

@@ -116,7 +116,7 @@ func (ev *evidence) faultDuring(process *observer, o *outage) cause {
 	}
 	_, stall := overlap(process.stalls, o.onsetAt, until)
 	// The start of an inferred silence is an estimate, which is late if the probes have slowed down.
-	_, silence := overlap(process.silences, o.onsetAt, until+ev.intervals(15))
+	_, silence := overlap(process.silences, o.onsetAt, until+ev.intervals(60))
 	switch {
 	case stall.lasted >= 3*ev.interval/2 && 2*stall.lasted > silence.lasted:
 		return stallCause(stall)

@@ -160,7 +160,10 @@ func TestWhyReadsJournalOfProcessThatFailed(t *testing.T) {
 		"the successor stalled":           {stalls, "moved frozen"},
 		"the former process stalled":      {func(s scenario) { stalls(addFormer(s, "x")) }, "frozen"},
 		"the former process has no fault": {func(s scenario) { addFormer(s, "x") }, "moved"},
-		"another node has the address":    {func(s scenario) { stalls(addFormer(s, "y")) }, "moved"},
+		"the former process noticed its isolation late": {func(s scenario) {
+			addFormer(s, "x").observe("x", 100, 60, memberlist.ReasonHeardNobody, "x", "")
+		}, "cut-off"},
+		"another node has the address": {func(s scenario) { stalls(addFormer(s, "y")) }, "moved"},
 		"the former process hangs": {func(s scenario) {
 			s["x"].otherProcess = &observer{name: "x", addr: formerAddr, result: queryHung}
 		}, "frozen"},
