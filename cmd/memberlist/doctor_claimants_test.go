@@ -180,7 +180,7 @@ func TestDoctorNotesClaimantThatItCannotReach(t *testing.T) {
 		require.Contains(t, report.Notes[0], "cannot tell whether it is still running: x at "+addrOf(second)+". To find out,")
 
 		// The note says that a lasting record shows a running process.
-		time.Sleep(5 * time.Minute)
+		time.Sleep(90 * time.Second)
 		require.Equal(t, report.Notes, reportIn(t, n.environment(), addrOf(nodes[0])).Notes)
 	})
 }

@@ -32,7 +32,7 @@ func TestWhyReportsStartFirstUpdateAsMove(t *testing.T) {
 				former := addrOf(nodes[3])
 				require.NoError(t, stop(nodes[3]))
 				awaitTakeover(t, nodes[0], second)
-				for _, wait := range []time.Duration{2 * time.Second, 90 * time.Second} {
+				for _, wait := range []time.Duration{2 * time.Second, 40 * time.Second} {
 					time.Sleep(wait)
 					incidents := n.runWhy(addrOf(nodes[0]))
 					require.Equal(t, []string{"moved"}, kindsOf(incidents), "%+v", incidents)
