@@ -66,6 +66,7 @@ type Endpoint struct {
 	closed          bool
 	vanished        bool // the host neither sends nor responds
 	side            int
+	site            int
 	streamsRefused  bool // outgoing streams are refused
 	lossIn, lossOut float64
 	traffic         Traffic

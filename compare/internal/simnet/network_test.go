@@ -177,6 +177,20 @@ func TestWANLatencyGrowsWithTheDistance(t *testing.T) {
 	})
 }
 
+func TestSitesDelayOnlyTrafficBetweenThem(t *testing.T) {
+	between := Uniform{Min: 90 * time.Millisecond, Max: 100 * time.Millisecond}
+	conditions := Conditions{Latency: Sites{Within: Fixed(time.Millisecond), Between: between}}
+	inNetwork(t, conditions, 3, func(t *testing.T, n *Network, b []*receiver) {
+		b[2].SetSite(1)
+		require.Equal(t, time.Millisecond, n.delay(b[0].Endpoint, b[1].Endpoint))
+		for range 100 {
+			d := n.delay(b[2].Endpoint, b[0].Endpoint)
+			require.GreaterOrEqual(t, d, between.Min)
+			require.LessOrEqual(t, d, between.Max)
+		}
+	})
+}
+
 func TestLossRatesOfNetworkAndEndpointsMultiply(t *testing.T) {
 	inNetwork(t, Conditions{Loss: 0.25}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		const sent = 20000
