@@ -13,6 +13,10 @@ type aim struct {
 	excluded   string      // the ordinary dimensions that are not drawn
 	dimensions []dimension // drawn after the ordinary ones, whose values they replace
 	steps      func(stepDrawer) []Step
+
+	// hasLongestRoundTrip puts every plan at the limit of the ordinary round trip. Otherwise, only
+	// some plans are; see drawLimits.
+	hasLongestRoundTrip bool
 }
 
 // unsound lists the dimensions that take a plan outside the assumptions of most time bounds.
@@ -28,10 +32,10 @@ const busy = "WriteInterval MessageInterval UpdateInterval PingInterval LastWrit
 var shortPaths = dimension{"RoundTrip", 0.3, "20ms 80ms"}
 
 var aims = []aim{
-	{weight: 9, steps: drawAnySteps},
-	{weight: 8, steps: drawAnySteps, dimensions: unusualDimensions},
+	{weight: 12, steps: drawAnySteps},
+	{weight: 11, steps: drawAnySteps, dimensions: unusualDimensions},
 	{
-		weight: 20, steps: drawCrashAndOutages, excluded: unsound + "Preset Bandwidth",
+		weight: 24, steps: drawCrashAndOutages, excluded: unsound + "Preset Bandwidth",
 		dimensions: []dimension{
 			{"App", 0.8, "queue"},
 			{"Nodes", 1, "2 3 3 4 4 5 6 8"},
@@ -53,7 +57,33 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 18, steps: drawPartitionAndJoin,
+		weight: 14, steps: drawLongFault, hasLongestRoundTrip: true, excluded: unsound + busy + "Host Bandwidth",
+		dimensions: []dimension{
+			{"Nodes", 1, "2 3 3 4 5 6 6 8 12"},
+			{"Host", 0.5, "custom custom streams dskit ckit"},
+			{"Mixed", 0.1, "v0.7.0"},
+			{"WriteInterval", 0.3, "2s"},
+		},
+	},
+	{
+		weight: 8, steps: drawFaultWithLargestState, excluded: unsound + heavy + busy + "NoState",
+		dimensions: []dimension{
+			{"App", 1, "queue map reconcile"},
+			{"Nodes", 1, "2 3 3 4 5 8"},
+			{"Host", 0.4, "serf custom dskit ckit"},
+			{"Bandwidth", 1, "128000 128000 512000 2000000"},
+		},
+	},
+	{
+		weight: 6, steps: drawOutageOfMessages, excluded: unsound + "Preset Bandwidth App",
+		dimensions: []dimension{
+			{"Nodes", 1, "2 3 3 4"},
+			{"Config.TCPTimeout", 0.5, "1.5s 2s 3s 5s 7s 15s"},
+			{"MessageInterval", 1, "100ms 200ms"},
+		},
+	},
+	{
+		weight: 21, steps: drawPartitionAndJoin,
 		excluded: unsound + "Host Bandwidth WriteInterval MessageInterval UpdateInterval PingInterval",
 		dimensions: []dimension{
 			{"Nodes", 1, "2 2 3 3 4 5 6 8"},
@@ -74,7 +104,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 16, steps: drawTransfersToSlowPeers, excluded: unsound + heavy,
+		weight: 22, steps: drawTransfersToSlowPeers, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "4 4 4 5 6"},
@@ -83,11 +113,11 @@ var aims = []aim{
 			{"SlowNodes", 1, "1 2"},
 			{"Bufferbloat", 0.1, "true"},
 			{"MessageInterval", 1, "500ms"},
-			{"LeaveTimeout", 1, "10s"},
+			{"LeaveTimeout", 1, "10s 30s"},
 		},
 	},
 	{
-		weight: 22, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
+		weight: 20, steps: drawImportOnNarrowLinks, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "2 3 5 5 8"},
@@ -97,7 +127,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 20, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
+		weight: 36, steps: drawGroupRestart, excluded: unsound + "Bandwidth",
 		dimensions: []dimension{
 			{"Nodes", 1, "4 4 5 6 8 12"},
 			{"LastWrites", 0.8, "1 3"},
@@ -106,7 +136,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 16, steps: drawPacketFilter, excluded: unsound + "Host Preset Bandwidth",
+		weight: 24, steps: drawPacketFilter, excluded: unsound + "Host Preset Bandwidth",
 		dimensions: []dimension{
 			{"Nodes", 1, "2 3 3 4 5 8"},
 			{"Host", 0.5, "serf custom"},
@@ -153,7 +183,7 @@ func drawCrashAndOutages(d stepDrawer) (steps []Step) {
 	longest := su.minSuspicion() / 2
 	for _, kind := range []StepKind{stepOutage, pick(d.Rand, stepOutage, stepStall)} {
 		survivor := (crashed + 1 + d.IntN(su.Nodes-1)) % su.Nodes
-		steps = append(steps, Step{Kind: kind, At: at, For: between(d.Rand, longest*9/10, longest), Node: survivor})
+		steps = append(steps, Step{Kind: kind, At: at, For: justBelow(d.Rand, longest), Node: survivor})
 		at += longest + min(su.maxSuspicion(), 30*time.Second)
 	}
 	return steps
@@ -161,10 +191,37 @@ func drawCrashAndOutages(d stepDrawer) (steps []Step) {
 
 // drawLongFault returns a fault that outlasts the suspicions, so that lists and replicas diverge.
 func drawLongFault(d stepDrawer) []Step {
-	return []Step{{
-		Kind: pick(d.Rand, stepPartition, stepPartition, stepOutage, stepStall),
-		For:  between(d.Rand, 30*time.Second, time.Minute), Node: d.node(), Count: pick(d.Rand, 0, d.setup.Nodes/2),
-	}}
+	st := Step{Kind: pick(d.Rand, stepPartition, stepPartition, stepOutage, stepStall), For: d.longDuration(25 * time.Second)}
+	st.Node, st.Count = d.side(0, d.setup.Nodes/2)
+	return []Step{st}
+}
+
+// drawFaultWithLargestState returns an import of as much data as the bounds of healing, settling and
+// convergence allow on the plan's links. A long fault or a restart follows once the data has spread.
+func drawFaultWithLargestState(d stepDrawer) []Step {
+	const (
+		size       = 1500
+		spreadTime = time.Minute
+	)
+	su := d.setup
+	limit := justBelow(d.Rand, su.maxStreamTransfer())
+	numItems := 0
+	for su.timeToTransfer(su.Bandwidth, (numItems+1)*(size+writeOverhead), numItems+1) <= limit {
+		numItems++
+	}
+	fault := drawLongFault(d)[0]
+	if d.IntN(3) == 0 {
+		fault = drawRestart(d)
+		fault.Kind = stepRestart
+		fault.Node = d.node()
+	}
+	fault.At = spreadTime
+	return []Step{{Kind: stepImport, Node: d.node(), Items: numItems, Size: size}, fault}
+}
+
+// drawOutageOfMessages returns the longest outage that reliable messages have to outlast.
+func drawOutageOfMessages(d stepDrawer) []Step {
+	return []Step{{Kind: stepOutage, At: time.Second, For: justBelow(d.Rand, d.setup.survivableOutage()), Node: d.node()}}
 }
 
 // drawLongIsolation returns an outage that can outlast the node's tombstone, if its peers do not
@@ -182,7 +239,8 @@ func drawShortPartitions(d stepDrawer) (steps []Step) {
 		period        = 30 * time.Second
 	)
 	// The same nodes are affected each time, so that guarantee 3 applies to the others throughout.
-	st := Step{Node: d.node(), Count: d.setup.Nodes / pick(d.Rand, 2, 2, 4)}
+	var st Step
+	st.Node, st.Count = d.side(d.setup.Nodes/2, d.setup.Nodes/2, d.setup.Nodes/4)
 	for range numPartitions {
 		st.Kind = pick(d.Rand, stepPartition, stepPartitionUntilDeath)
 		st.For = 3 * time.Second
@@ -202,7 +260,8 @@ func drawShortPartitions(d stepDrawer) (steps []Step) {
 func drawPartitionAndJoin(d stepDrawer) []Step {
 	su := d.setup
 	keptFor := su.config.GossipToTheDeadTime
-	partition := Step{Kind: stepPartition, Node: d.node(), Count: pick(d.Rand, 1, su.Nodes/2)}
+	partition := Step{Kind: stepPartition}
+	partition.Node, partition.Count = d.side(1, su.Nodes/2)
 	partition.For = 3*su.minSuspicion() + between(d.Rand, 3*keptFor/2, 2*keptFor)
 	if su.reconnects() {
 		partition.For += between(d.Rand, 0, 8*time.Minute)

@@ -107,7 +107,10 @@ func (s *simulation) checkJoinBesideSlowSeeds(c *call) {
 
 func (s *simulation) checkReliableBesideSlowPeers(c *call) {
 	receiver := c.peers[0]
-	if s.setup.isSlow(receiver.Number) || !s.isMemberDuring(c.caller, c.span) || !s.isMemberDuring(receiver, c.span) {
+	if !s.setup.acksReliableInTime() || s.setup.isSlow(receiver.Number) {
+		return
+	}
+	if !s.isMemberDuring(c.caller, c.span) || !s.isMemberDuring(receiver, c.span) {
 		return
 	}
 	if c.caller.App.listsAt(receiver, c.from) && s.hasOnlySlowPeers(checkSlowPeerReliable, c.span, everyNode) {
@@ -176,11 +179,10 @@ func (s *simulation) awaitFastReplicas() {
 // checkJoinOnSlowLink checks that a call to Join succeeds however long the user state takes, if the
 // links of its nodes have no other fault than their rate.
 func (s *simulation) checkJoinOnSlowLink(c *call) {
-	const minBandwidth = 128_000
 	su := s.setup
 	// ckit ends every stream after TCPTimeout, whatever its progress.
 	keepsStreams := su.Host != hostCkit && !su.stallsStreams()
-	if su.narrowestBandwidth() < minBandwidth || !keepsStreams || !su.isLossless() || s.isMixed() || s.plan.isForged() {
+	if su.narrowestBandwidth() < minLinkBandwidth || !keepsStreams || !su.isLossless() || s.isMixed() || s.plan.isForged() {
 		return
 	}
 	hasOtherFault := s.history.hasFault(c.span, func(f *fault) bool { return f.class != saturation && f.class != absence })

@@ -92,6 +92,7 @@ func fixedAddr(number int) netip.AddrPort {
 // configureEndpoint applies the setup's transport behavior and address translation to a process.
 func (s *simulation) configureEndpoint(p *process) {
 	e := p.Endpoint
+	e.SetSite(s.setup.siteOf(p.Number))
 	if s.setup.isSlow(p.Number) {
 		e.SetBandwidth(s.setup.SlowBandwidth)
 	}

@@ -121,10 +121,8 @@ func Draw(seed uint64) Plan {
 	var p Plan
 	p.drawSettings(rng, slices.DeleteFunc(slices.Clone(ordinaryDimensions), isExcluded))
 	p.drawSettings(rng, a.dimensions)
-	su, err := p.setup()
-	if err != nil {
-		panic(err) // drawSettings has tried these settings
-	}
+	p.drawLimits(simnet.Random(seed, "limits"), a.hasLongestRoundTrip)
+	su := p.drawnSetup()
 	d := stepDrawer{rng, su}
 	p.Steps = a.steps(d)
 	// Further steps vary the situation, but often take it outside the assumptions of its guarantee.
@@ -134,6 +132,15 @@ func Draw(seed uint64) Plan {
 	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
 	p.drawSettings(simnet.Random(seed, "independent settings"), independentDimensions)
 	return p
+}
+
+// drawnSetup returns the setup of a plan that has only the settings that drawSettings has accepted.
+func (p Plan) drawnSetup() *Setup {
+	su, err := p.setup()
+	if err != nil {
+		panic(err)
+	}
+	return su
 }
 
 // hasBroadLinks reports whether every link can carry the data of any step in a few seconds.
@@ -212,7 +219,22 @@ func (d stepDrawer) outage() time.Duration { return between(d.Rand, time.Second,
 
 // duration returns the duration of a fault, which is sometimes long enough for deaths.
 func (d stepDrawer) duration() time.Duration {
-	return pick(d.Rand, d.outage(), between(d.Rand, 10*time.Second, time.Minute))
+	return pick(d.Rand, d.outage(), d.longDuration(10*time.Second))
+}
+
+// longDuration returns the duration of a fault after which the cluster has to heal. Half of these
+// durations are just below the limit.
+func (d stepDrawer) longDuration(least time.Duration) time.Duration {
+	return pick(d.Rand, between(d.Rand, least, maxHealedFault), justBelow(d.Rand, maxHealedFault))
+}
+
+// side returns the first node and the size of one side of a partition, which has one of the given
+// sizes. If there are two sites, the partition usually cuts the path between them instead.
+func (d stepDrawer) side(sizes ...int) (first, size int) {
+	if d.setup.Paths == pathsSites && d.IntN(4) > 0 {
+		return 0, d.setup.Nodes / 2
+	}
+	return d.node(), pick(d.Rand, sizes...)
 }
 
 // share returns a fraction from 0.05 to most.

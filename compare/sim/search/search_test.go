@@ -50,6 +50,8 @@ func TestParseRejectsMistakes(t *testing.T) {
 		"Nodes=1":                     "at least two nodes",
 		"Host=consul":                 `unknown Host "consul"`,
 		"Config.ProbeInterval=3":      "missing unit",
+		"RoundTrip=1s Paths=ring":     `unknown Paths "ring"`,
+		"Paths=sites":                 "needs a RoundTrip",
 		"Host=dskit Preset=wan":       "LAN preset",
 		"; outgae For=1s":             `unknown step "outgae"`,
 		"; rotate":                    "does not work with these settings",

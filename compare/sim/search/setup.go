@@ -37,7 +37,8 @@ type Setup struct {
 	// its restarts, so the node then always returns at the same address.
 	AddressNames bool
 
-	RoundTrip     time.Duration // the longest round trip, which is twice the shortest; 0 means a LAN
+	RoundTrip     time.Duration // the longest round trip of the network; 0 means a LAN
+	Paths         Paths         // by default, the round trips range from half of RoundTrip to all of it
 	Bandwidth     int           // of each host's link, in bits per second
 	Bufferbloat   bool          // each stream can fill the queue of a link; otherwise the streams take turns
 	Loss          float64
@@ -110,6 +111,14 @@ const (
 	hostDskit   Host = "dskit"
 	hostCustom  Host = "custom"  // a custom transport with datagrams
 	hostStreams Host = "streams" // a custom transport that opens a connection for each packet
+)
+
+// Paths is a way in which the round trips are distributed over the pairs of nodes.
+type Paths string
+
+const (
+	pathsEqual Paths = "equal" // every pair has the longest round trip
+	pathsSites Paths = "sites" // each half of the nodes shares a LAN, and the longest round trip separates them
 )
 
 // Source is a way in which the network rewrites source addresses.
@@ -217,6 +226,10 @@ func (su *Setup) validate() error {
 		return fmt.Errorf("search: unknown Mixed version %q", su.Mixed)
 	case !slices.Contains([]Source{"", sourcePort, sourceGateway, sourceSecond}, su.Source):
 		return fmt.Errorf("search: unknown Source %q", su.Source)
+	case !slices.Contains([]Paths{"", pathsEqual, pathsSites}, su.Paths):
+		return fmt.Errorf("search: unknown Paths %q", su.Paths)
+	case su.Paths != "" && su.RoundTrip <= 0:
+		return errors.New("search: Paths needs a RoundTrip")
 	case su.isGrafanaHost() && su.Preset != "lan":
 		return errors.New("search: ckit and dskit use the LAN preset")
 	case su.Host != hostCustom && (su.WriteDelay > 0 || su.DialDelay > 0 || su.FirstWriteOnly || su.ThirdPreset != ""):
@@ -257,6 +270,15 @@ func (su *Setup) firstKey() []byte { return bytes.Repeat([]byte{1}, su.KeySize) 
 // isSlow reports whether the link of a node has SlowBandwidth.
 func (su *Setup) isSlow(number int) bool { return su.Nodes-su.SlowNodes <= number && number < su.Nodes }
 
+// siteOf returns the site of a node, which matters only with pathsSites. The first half of the
+// initial nodes are in site 0, and all others in site 1.
+func (su *Setup) siteOf(number int) int {
+	if number < su.Nodes/2 {
+		return 0
+	}
+	return 1
+}
+
 // narrowestBandwidth returns the bandwidth of the slowest link, or 0 if all links are unlimited.
 func (su *Setup) narrowestBandwidth() int {
 	if su.SlowNodes > 0 && (su.Bandwidth == 0 || su.SlowBandwidth < su.Bandwidth) {
@@ -274,10 +296,7 @@ func (su *Setup) neverRunsEmpty() bool {
 func (su *Setup) network() simnet.Conditions {
 	c := simnet.LAN()
 	if su.RoundTrip > 0 {
-		// Longer paths do not have more jitter than this.
-		const maxJitter = 4 * time.Millisecond
-		jitter := min(0.1, float64(maxJitter)/float64(su.RoundTrip/2))
-		c.Latency = simnet.Plane{Base: su.RoundTrip / 4, Diagonal: su.RoundTrip / 4, Jitter: jitter}
+		c.Latency = su.latency()
 	}
 	c.Bandwidth = su.Bandwidth
 	c.FairLinks = !su.Bufferbloat
@@ -290,4 +309,19 @@ func (su *Setup) network() simnet.Conditions {
 		c.ReorderBy = reorderDelay
 	}
 	return c
+}
+
+// latency returns the one-way delays of a network that has a RoundTrip.
+func (su *Setup) latency() simnet.Latency {
+	const maxJitter = 4 * time.Millisecond // longer paths do not have more jitter
+	oneWay := su.RoundTrip / 2
+	longest := simnet.Uniform{Min: oneWay - min(oneWay/10, maxJitter), Max: oneWay}
+	switch su.Paths {
+	case pathsEqual:
+		return longest
+	case pathsSites:
+		return simnet.Sites{Within: simnet.LAN().Latency, Between: longest}
+	}
+	jitter := min(0.1, float64(maxJitter)/float64(oneWay))
+	return simnet.Plane{Base: su.RoundTrip / 4, Diagonal: su.RoundTrip / 4, Jitter: jitter}
 }

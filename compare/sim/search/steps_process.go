@@ -96,8 +96,12 @@ func (s *simulation) leaveAndJoin(st Step) {
 	c := s.prepareLeave(p, callLeave, st.Delay)
 	s.locked(func() { c.keepsRunning = true })
 	s.leave(c)
+	// Serf's rejoin loop can call Join at any time from now on.
+	s.locked(func() { s.slots[p.Number].mayRejoin = true })
 	time.Sleep(time.Until(joinAt))
-	if p.App.version == Reference || !s.rejoin(p) {
+	hasRejoined := p.App.version != Reference && s.rejoin(p)
+	s.locked(func() { s.slots[p.Number].mayRejoin = false })
+	if !hasRejoined {
 		s.shutDown(p)
 		s.awaitJoined(s.start(p.Number, startup{addr: p.Addr}))
 	}
