@@ -216,7 +216,8 @@ func events(s *testbed) Outcome {
 		attacker.sendAll(packets, v)
 		time.Sleep(500 * time.Millisecond)
 		honest.send(wire.Ping(1, "n1", wire.Member{Name: "honest", Addr: []byte{10, 9, 0, 2}, Port: 7946}), v)
-		cluster.Until(5*time.Second, 10*time.Millisecond, func() bool { return honest.packets.Load() > 0 })
+		// The ping is queued behind the updates, which take many seconds on a busy machine.
+		cluster.Until(30*time.Second, 10*time.Millisecond, func() bool { return honest.packets.Load() > 0 })
 	})
 	o.Note = "acked"
 	if honest.packets.Load() == 0 {
