@@ -86,7 +86,7 @@ func (t *Transport[P, A]) classifyStreams(take func(c net.Conn, first byte) net.
 	t.streams = streams
 	sort := func(c net.Conn) {
 		first := make([]byte, 1)
-		c.SetReadDeadline(time.Now().Add(streamTimeout))
+		c.SetReadDeadline(time.Now().Add(StreamTimeout))
 		if _, err := io.ReadFull(c, first); err != nil {
 			c.Close()
 			return
@@ -202,9 +202,9 @@ func (o zeroCopySender) Send(packet []byte, to string) (time.Time, error) {
 	return o.sendOwned(packet, to)
 }
 
-// streamTimeout limits the wait for the bytes of a packet on a stream, and for the connection that
+// StreamTimeout limits the wait for the bytes of a packet on a stream, and for the connection that
 // sends a packet.
-const streamTimeout = 5 * time.Second
+const StreamTimeout = 5 * time.Second
 
 // Between stream-only transports, the first byte of a stream gives its type.
 const (
@@ -225,12 +225,12 @@ func (s StreamsOnly) Dial(to string, timeout time.Duration) (net.Conn, error) {
 func (s StreamsOnly) Send(packet []byte, to string) (time.Time, error) {
 	buf := bytes.Clone(packet)
 	go func() {
-		c, err := s.open(to, streamTimeout, carriesPacket)
+		c, err := s.open(to, StreamTimeout, carriesPacket)
 		if err != nil {
 			return
 		}
 		defer c.Close()
-		c.SetWriteDeadline(time.Now().Add(streamTimeout))
+		c.SetWriteDeadline(time.Now().Add(StreamTimeout))
 		c.Write(buf)
 	}()
 	return time.Now(), nil
