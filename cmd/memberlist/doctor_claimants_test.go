@@ -143,13 +143,27 @@ func TestDoctorDoesNotAdviseRestartIfOnlySeedHasFormerAddress(t *testing.T) {
 	})
 }
 
-func TestDoctorDoesNotBlameFirewallForDeathAtFormerAddress(t *testing.T) {
+func TestDoctorAllowsForLegacyNodesAfterDeathAtFormerAddress(t *testing.T) {
 	x := &checkedNode{nodeInfo: nodeInfo{Name: "x", Addr: "10.0.0.1:2"}, node: listed("x", 2, memberlist.StateAlive)}
-	for port, want := range map[uint16]string{1: "^Nodes of hashicorp/memberlist reject a new address", 2: "^Check the firewalls"} {
+	for port, want := range map[uint16]string{1: "^Check the firewalls.* If b runs hashicorp/memberlist, wait", 2: "^Check the firewalls.*packet loss"} {
 		list := newNodeIndex().addList([]memberlist.NodeState{listed("x", port, memberlist.StateDead)})
 		b := &checkedNode{nodeInfo: nodeInfo{Name: "b"}, list: list}
 		require.Regexp(t, want, findAccused([]string{"x"}, []*checkedNode{b, x})[0].Advice)
 	}
+}
+
+func TestDoctorKeepsCauseOfDeathAtFormerAddress(t *testing.T) {
+	listsDead := func(name string) *nodeList {
+		return newNodeIndex().addList([]memberlist.NodeState{listed(name, 1, memberlist.StateDead)})
+	}
+	a := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "[2001:db8::1]:2"}, node: listed("a", 2, memberlist.StateAlive)}
+	b := &checkedNode{nodeInfo: nodeInfo{Name: "b", Addr: "10.0.0.1:1"}, node: listed("b", 1, memberlist.StateAlive), list: listsDead("a")}
+	diagnosis := func() string { return fmt.Sprint(findAccused([]string{"a", "b"}, []*checkedNode{a, b})) }
+	require.Contains(t, diagnosis(), "IPv6")
+
+	a.Addr = "10.0.0.1:2"
+	a.list = listsDead("b")
+	require.Contains(t, diagnosis(), "The cluster is partitioned")
 }
 
 func TestDoctorWarnsThatLegacyNodesRejectNewAddress(t *testing.T) {
