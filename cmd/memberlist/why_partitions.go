@@ -6,14 +6,20 @@ import "slices"
 
 // extendPartitions attributes an isolation to a partition that coincides with it, because members
 // on a small side may receive no acks at all. It does the same for an apparent restart of a member
-// that had already declared the other side dead.
+// that had already declared the other side dead, and for a process that lost its name although it
+// kept running.
 func (ev *evidence) extendPartitions(outages []*outage) {
 	splits := slices.DeleteFunc(slices.Clone(outages), func(o *outage) bool { return o.kind != kindSplit })
 	for _, o := range outages {
 		for _, split := range splits {
 			c := cause{kind: kindSplit, from: o.suspectedAt, to: o.rejoinedAt}
 			switch {
-			case !ev.beganWith(o, split), !ev.lastedAsLongAs(o, split) && !ev.exitedDuring(o, split):
+			case !ev.beganWith(o, split):
+			case o.variant == variantTakeover && ev.member(o.name).formerProcessRanSince(o.formerAddr, o.onsetAt):
+				c.peers = ev.reportersOf(o)
+				c.to = split.to // the takeover ended the outage, but not the partition
+				o.cause = c
+			case !ev.lastedAsLongAs(o, split) && !ev.exitedDuring(o, split):
 			case o.kind == kindCutOff, o.variant == variantRan:
 				c.peers = ev.reportersOf(o)
 				o.cause = c

@@ -1,8 +1,8 @@
 package main
 
 // This file deals, for the why command, with two processes that had one name at the same time, as
-// in a start-first update. When the old process stops responding, the new one takes over the name.
-// The new process ran throughout that outage, but its journal does not explain it.
+// in a start-first update, or when an isolated member is replaced. When the old process stops
+// responding, the new one takes over the name. Its journal does not explain that outage.
 
 import (
 	"context"
@@ -85,6 +85,22 @@ func (o *observer) tookOver(move *journalEntry, at time.Duration) bool {
 	})
 }
 
+// formerProcessRanSince reports whether the process at the member's former address has run since
+// the given time, as when a replacement is started for an isolated member.
+func (o *observer) formerProcessRanSince(addr string, at time.Duration) bool {
+	former := o.otherProcess
+	return former != nil && former.addr == addr && former.ownsJournal() && former.ranSince(at)
+}
+
+// isBySuccessor reports whether the process that recorded an entry took over its name after the
+// given time.
+func (ev *evidence) isBySuccessor(e *journalEntry, after time.Duration) bool {
+	return slices.ContainsFunc(ev.about[e.observer.name], func(move *journalEntry) bool {
+		isLaterMove := move.reason == memberlist.ReasonReplaced && move.at > after
+		return isLaterMove && e.observer.tookOver(move, min(e.at, move.at))
+	})
+}
+
 // takeoverCause returns the cause of an outage that ended when a running process took over the
 // member's name. The cause is the move itself, unless the former process still exists and shows a
 // fault. c holds the period of the outage.
@@ -93,10 +109,9 @@ func (ev *evidence) takeoverCause(m *observer, o *outage, c cause, move *journal
 	switch former := m.otherProcess; {
 	case o.isLeave():
 		c.variant = variantHandover
-	case former == nil || former.addr != move.source:
-	case former.result == queryHung:
+	case former != nil && former.addr == move.source && former.result == queryHung:
 		c.kind = kindFrozen
-	case former.ownsJournal() && former.ranSince(o.onsetAt):
+	case m.formerProcessRanSince(move.source, o.onsetAt):
 		if fault := ev.faultDuring(former, o); fault.kind != kindUnknown {
 			c = fault
 			c.from = min(c.from, o.suspectedAt)

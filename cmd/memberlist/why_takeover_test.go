@@ -141,6 +141,39 @@ func TestWhyReportsIsolationThatCostTheName(t *testing.T) {
 	})
 }
 
+// An orchestrator replaces a member that it cannot reach, so the new process starts second.
+func TestWhyReportsIsolationOfReplacedProcess(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "b", "c", "x"})
+		time.Sleep(10 * time.Second)
+		n.Partition([]string{"a", "b", "c", "second"}, []string{"x"})
+		time.Sleep(20 * time.Second)
+		awaitTakeover(t, nodes[0], n.startClaimant("second", "x", nodes[0]))
+		n.Heal()
+		time.Sleep(20 * time.Second)
+		incidents := n.runWhy(addrOf(nodes[0]))
+		require.Equal(t, []string{"cut-off"}, kindsOf(incidents), "%+v", incidents)
+		require.Contains(t, incidents[0].Text, "Another process took over its name")
+	})
+}
+
+// The new process accuses c, whose only contact is the old process with the same name.
+func TestWhyReportsPartitionThatCostTheName(t *testing.T) {
+	s := newScenario("a", "b", "c", "x")
+	former := newScenario("x")["x"]
+	former.addr = "10.9.9.9:7946"
+	former.entries = []journalEntry{{observer: former, about: "x", at: former.startedAt, from: memberlist.StateDead}}
+	s["x"].otherProcess = former
+	s["x"].startedAt = at(-60)
+	s.dies("x", 0, 1, "a", "b")
+	s.observe("a", 1, 0, memberlist.ReasonReplaced, "x", former.addr)
+	s.dies("c", 2, 60, "a", "b", "x")
+	s.add("c", journalEntry{about: "a", source: "x", firstAt: at(10), at: at(10), to: memberlist.StateSuspect, reason: memberlist.ReasonAccused})
+	incidents := s.explain()
+	require.Equal(t, []string{"split"}, kindsOf(incidents), "%+v", incidents)
+	require.Contains(t, incidents[0].Text, "c and x on")
+}
+
 // The process at the new address was running when the member failed. A stall explains the failure
 // only if it is in the journal of the process that had the former address.
 func TestWhyReadsJournalOfProcessThatFailed(t *testing.T) {
