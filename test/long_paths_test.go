@@ -23,8 +23,8 @@ const (
 	healingBound = 116 * time.Second
 )
 
-// requireHealing isolates the given nodes until both sides have removed each other, and requires that
-// all nodes list each other again afterward.
+// requireHealing isolates the given nodes until both sides have removed each other, and requires
+// that all nodes list each other again afterward.
 func requireHealing(t *testing.T, c *cluster, side []*memberlist.Memberlist) {
 	c.network.Partition(localNodeNames(side))
 	waitUntil(t, 2*time.Minute, "the sides remove each other", func() bool {
@@ -35,7 +35,8 @@ func requireHealing(t *testing.T, c *cluster, side []*memberlist.Memberlist) {
 	waitUntil(t, healingBound, "the cluster heals", func() bool { return allHaveNumMembers(c.nodes, len(c.nodes)) })
 }
 
-// On a transport that counts as built on connections, each reconnect ping first waits for a dial check.
+// On a transport that counts as built on connections, each reconnect ping first waits for a dial
+// check.
 func TestLongPathsLetIsolatedNodeReturn(t *testing.T) {
 	for name, options := range map[string][]option{
 		"datagrams":   {noCompression},
@@ -97,8 +98,8 @@ func inSite(members []string) option {
 	}
 }
 
-// siteTransport delays the traffic to the nodes outside its site. A destination without a name counts
-// as outside.
+// siteTransport delays the traffic to the nodes outside its site. A destination without a name
+// counts as outside.
 type siteTransport struct {
 	*memberlist.MockTransport
 	members []string

@@ -196,8 +196,9 @@ func drawLongFault(d stepDrawer) []Step {
 	return []Step{st}
 }
 
-// drawFaultWithLargestState returns an import of as much data as the bounds of healing, settling and
-// convergence allow on the plan's links. A long fault or a restart follows once the data has spread.
+// drawFaultWithLargestState returns an import of as much data as the bounds of healing, settling
+// and convergence allow on the plan's links. A long fault or a restart follows once the data has
+// spread.
 func drawFaultWithLargestState(d stepDrawer) []Step {
 	const (
 		size       = 1500

@@ -107,14 +107,11 @@ func (s *simulation) checkJoinBesideSlowSeeds(c *call) {
 
 func (s *simulation) checkReliableBesideSlowPeers(c *call) {
 	receiver := c.peers[0]
-	if !s.setup.acksReliableInTime() || s.setup.isSlow(receiver.Number) {
-		return
-	}
-	if !s.isMemberDuring(c.caller, c.span) || !s.isMemberDuring(receiver, c.span) {
+	if s.setup.isSlow(receiver.Number) || !s.isMemberDuring(c.caller, c.span) || !s.isMemberDuring(receiver, c.span) {
 		return
 	}
 	if c.caller.App.listsAt(receiver, c.from) && s.hasOnlySlowPeers(checkSlowPeerReliable, c.span, everyNode) {
-		s.expect(checkSlowPeerReliable, c.err == nil, "%s returns %v", c, c.err)
+		s.expect(checkSlowPeerReliable, s.hasSucceeded(c), "%s returns %v", c, c.err)
 		s.expectWithin(checkSlowPeerReliable, c.length(), s.slowPeerBound(c.from), "%s", c)
 	}
 }

@@ -6,9 +6,10 @@
 //
 // A seed determines a [Plan]: a [Setup], which describes the cluster, its network and its
 // application, and a few [Step]s, such as outages, restarts and imports. Most plans are aimed at a
-// situation in which some guarantees can fail, such as a fault during Leave. Whatever their aim, many
-// plans are also moved to just inside a limit of the guarantees' conditions, such as the longest round
-// trip between all nodes or between two sites. [Job.Run] takes every plan through the same phases:
+// situation in which some guarantees can fail, such as a fault during Leave. Whatever their aim,
+// many plans are also moved to just inside a limit of the guarantees' conditions, such as the
+// longest round trip between all nodes or between two sites. [Job.Run] takes every plan through the
+// same phases:
 //
 //  1. The nodes start and join.
 //  2. The steps run, while the applications keep writing and sending.

@@ -9,6 +9,7 @@ package search
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sort"
 	"strings"
 	"time"
@@ -17,9 +18,10 @@ import (
 // The probability that a plan is moved to each limit. The limits are drawn independently of each
 // other and of the plan's aim, so they also occur together, and with every kind of step.
 const (
-	lossLimitChance      = 0.06
-	delayLimitChance     = 0.1
-	roundTripLimitChance = 0.24
+	lossLimitChance         = 0.06
+	delayLimitChance        = 0.1
+	ordinaryRoundTripChance = 0.14
+	lowerRoundTripChance    = 0.12 // for a limit that one of roundTripConditions sets
 )
 
 // delaySettings lists the settings that make a callback or a transport write take time.
@@ -34,6 +36,7 @@ var roundTripConditions = []func(*Setup) bool{
 	(*Setup).keepsOrderAtLeave,
 	(*Setup).hasTimeForFallback,
 	func(su *Setup) bool { return !su.hasSlowTransport() },
+	func(su *Setup) bool { return su.roundTrip() <= su.maxIdleTransfer() },
 }
 
 // drawLimits moves the plan to some of the limits. If hasLongestRoundTrip is set, the limit of the
@@ -44,18 +47,17 @@ func (p *Plan) drawLimits(rng *rand.Rand, hasLongestRoundTrip bool) {
 		p.drawLongestDelays(rng)
 	}
 	// The round trip comes last, because its limits depend on the other settings.
-	if !hasLongestRoundTrip && rng.Float64() >= roundTripLimitChance {
-		return
+	switch lot := rng.Float64(); {
+	case hasLongestRoundTrip || lot < ordinaryRoundTripChance:
+		p.drawLongestRoundTrip(rng, nil)
+	case lot < ordinaryRoundTripChance+lowerRoundTripChance:
+		p.drawLongestRoundTrip(rng, roundTripConditions)
 	}
-	condition := (*Setup).hasOrdinaryRoundTrip
-	if !hasLongestRoundTrip && rng.IntN(2) == 0 {
-		condition = pick(rng, roundTripConditions...)
-	}
-	p.drawLongestRoundTrip(rng, condition)
 }
 
-// drawLongestDelays makes all callbacks, or about half of them, take as long as they may. Many checks
-// excuse a slow NotifyMsg, so a plan in which all are slow would not test the others for those.
+// drawLongestDelays makes all callbacks, or about half of them, take as long as they may. Many
+// checks excuse a slow NotifyMsg, so a plan in which all are slow would not test the others for
+// those.
 func (p *Plan) drawLongestDelays(rng *rand.Rand) {
 	chance := pick(rng, 0.5, 1)
 	for name := range strings.FieldsSeq(delaySettings) {
@@ -63,14 +65,24 @@ func (p *Plan) drawLongestDelays(rng *rand.Rand) {
 	}
 }
 
-// drawLongestRoundTrip puts all pairs of nodes, or two sites, just below the longest ordinary round
-// trip that meets a condition.
-func (p *Plan) drawLongestRoundTrip(rng *rand.Rand, condition func(*Setup) bool) {
+// drawLongestRoundTrip puts all pairs of nodes, or two sites, just below a limit of the round trip.
+// That is the ordinary limit, unless some of the given conditions set lower ones for this plan.
+func (p *Plan) drawLongestRoundTrip(rng *rand.Rand, conditions []func(*Setup) bool) {
 	// In every preset, TCPTimeout sets a lower limit than ProbeInterval does. This value lifts it.
 	longTimeout := 20 * p.drawnSetup().config.ProbeInterval
 	p.drawSettings(rng, []dimension{{"Config.TCPTimeout", 0.25, longTimeout.String()}})
 
-	limit := p.drawnSetup().longestRoundTrip(func(su *Setup) bool { return su.hasOrdinaryRoundTrip() && condition(su) })
+	su := p.drawnSetup()
+	limit := su.longestRoundTrip((*Setup).hasOrdinaryRoundTrip)
+	var lower []time.Duration
+	for _, condition := range conditions {
+		if longest := su.longestRoundTrip(condition); longest < limit && !slices.Contains(lower, longest) {
+			lower = append(lower, longest)
+		}
+	}
+	if len(lower) > 0 {
+		limit = pick(rng, lower...)
+	}
 	if limit > 0 {
 		p.drawSettings(rng, []dimension{
 			{"RoundTrip", 1, justBelow(rng, limit).String()},
@@ -79,8 +91,8 @@ func (p *Plan) drawLongestRoundTrip(rng *rand.Rand, condition func(*Setup) bool)
 	}
 }
 
-// longestRoundTrip returns the longest RoundTrip with which the setup would meet a condition, or 0 if
-// there is none. The condition must also hold for all shorter round trips.
+// longestRoundTrip returns the longest RoundTrip with which the setup would meet a condition, or 0
+// if there is none. The condition must also hold for all shorter round trips.
 func (su *Setup) longestRoundTrip(condition func(*Setup) bool) time.Duration {
 	const maxMilliseconds = 60_000
 	trial := *su

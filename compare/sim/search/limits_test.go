@@ -40,6 +40,15 @@ func TestPlansSitAtTheLimits(t *testing.T) {
 		{"a round trip of two probe intervals", 0.02, func(_ Plan, su *Setup) bool {
 			return isJustBelow(su.roundTrip(), 2*su.config.ProbeInterval)
 		}},
+		{"the round trip of accuracy", 0.01, func(_ Plan, su *Setup) bool {
+			return isJustBelow(su.roundTrip(), su.config.ProbeInterval)
+		}},
+		{"the round trip of reliable messages", 0.005, func(_ Plan, su *Setup) bool {
+			return su.MessageInterval > 0 && isJustBelow(su.roundTrip(), su.config.ProbeInterval/2)
+		}},
+		{"the round trip of the order at Leave", 0.01, func(_ Plan, su *Setup) bool {
+			return isJustBelow(su.roundTrip(), 400*time.Millisecond)
+		}},
 		{"loss", 0.05, func(_ Plan, su *Setup) bool { return su.Loss == 0.05 }},
 		{"callbacks", 0.05, func(_ Plan, su *Setup) bool { return su.GetBroadcastsDelay == 20*time.Millisecond }},
 		{"transport writes", 0.01, func(_ Plan, su *Setup) bool { return su.WriteDelay == 20*time.Millisecond }},
@@ -53,7 +62,7 @@ func TestPlansSitAtTheLimits(t *testing.T) {
 		{"the longest outage without a death", 0.05, func(p Plan, su *Setup) bool {
 			return hasFaultJustBelow(p, su.minSuspicion()/2, stepOutage)
 		}},
-		{"the longest outage of a reliable message", 0.02, func(p Plan, su *Setup) bool {
+		{"the longest outage of a reliable message", 0.015, func(p Plan, su *Setup) bool {
 			return hasFaultJustBelow(p, (su.config.TCPTimeout-time.Second)/2-su.roundTrip(), stepOutage)
 		}},
 		{"the longest fault", 0.08, func(p Plan, _ *Setup) bool { return hasLongestFault(p) }},
