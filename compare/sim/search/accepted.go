@@ -78,7 +78,7 @@ var costs = []cost{
 	},
 	{
 		situation: "`SendReliable` during a fault",
-		applies:   func(_ Plan, su *Setup) bool { return !su.isLossless() },
+		applies:   func(_ Plan, su *Setup) bool { return !su.isLossless() || !su.acksReliableInTime() },
 		metrics:   []Metric{metricFailed(callReliable, false), metricLongest(callReliable, false)},
 		maxExcess: unlimited,
 	},

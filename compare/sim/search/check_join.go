@@ -33,11 +33,12 @@ func (s *simulation) checkJoinListsSeeds(c *call) {
 		if !s.connectsSubjects(c, seed, min(listedAt, c.to+bound)) {
 			continue
 		}
-		if s.hasRecordOfEnd(seed, c.to) {
+		switch {
+		case !s.hasRecordOfEnd(seed, c.to):
+			s.expect(checkJoinListsSeed, listedAt == c.to, "%s returns before it lists %s", c, seed.Name)
+		case !s.setup.hasSlowTransport(): // otherwise the seed's refutation can wait in a queue
 			s.couldFailIf(checkJoinListsSeed, !c.caller.App.listsAt(seed, c.from))
 			s.expectWithin(checkJoinListsSeed, listedAt-c.to, bound, "after %s, listing %s", c, seed.Name)
-		} else {
-			s.expect(checkJoinListsSeed, listedAt == c.to, "%s returns before it lists %s", c, seed.Name)
 		}
 	}
 }

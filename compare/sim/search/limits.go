@@ -32,6 +32,7 @@ const delaySettings = "NotifyMsgDelay EventDelay GetBroadcastsDelay LocalStateDe
 // the ordinary conditions do.
 var roundTripConditions = []func(*Setup) bool{
 	(*Setup).acksWithinProbe,
+	(*Setup).refutesWithinHold,
 	(*Setup).acksReliableInTime,
 	(*Setup).keepsOrderAtLeave,
 	(*Setup).hasTimeForFallback,
