@@ -54,9 +54,10 @@ func TestResolverFollowsSystemConfiguration(t *testing.T) {
 		{"gossip.dev:1", []string{"127.0.0.2:1"}, 4},
 		{"seed.example:1", []string{"127.0.0.2:1"}, 0},
 		{few + ":1", []string{"127.0.0.2:1", "127.0.0.3:1", "[::1]:1"}, 2},
-		{many + ":1", addrs, 8}, // half of them over TCP; libc may send each query twice
 		{pods, addrs, 1},
 		{strings.TrimSuffix(pods, "."), addrs, 1},
+		// This lookup comes last, because a query can reach the server after it has returned.
+		{many + ":1", addrs, 8}, // half of them over TCP; libc may send each query twice
 	} {
 		before := len(queries())
 		found, err := m.joiner.resolver.resolve(t.Context(), test.entry, false)
