@@ -46,7 +46,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 11, steps: drawLongFault, excluded: "RoundTrip Config.TCPTimeout Preset",
+		weight: 8, steps: drawLongFault, excluded: "RoundTrip Config.TCPTimeout Preset",
 		dimensions: []dimension{
 			{"App", 0.8, "map reconcile reconcile"},
 			{"Host", 0.6, "udp custom dskit"},
@@ -95,7 +95,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 18, steps: drawFaultDuringLeave, excluded: "Mixed",
+		weight: 14, steps: drawFaultDuringLeave, excluded: "Mixed",
 		dimensions: []dimension{
 			{"App", 0.9, "queue queue map reconcile"},
 			{"Nodes", 1, "2 2 3 3 3 4 5"},
@@ -104,7 +104,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 22, steps: drawTransfersToSlowPeers, excluded: unsound + heavy,
+		weight: 31, steps: drawTransfersToSlowPeers, excluded: unsound + heavy,
 		dimensions: []dimension{
 			{"App", 1, "reconcile"},
 			{"Nodes", 1, "4 4 4 5 6"},
@@ -144,7 +144,7 @@ var aims = []aim{
 		},
 	},
 	{
-		weight: 4, steps: drawLongIsolation, excluded: unsound + busy + "Nodes Host Preset Bandwidth",
+		weight: 3, steps: drawLongIsolation, excluded: unsound + busy + "Nodes Host Preset Bandwidth",
 		dimensions: []dimension{
 			{"Nodes", 1, "16 16 16 24 32"},
 			{"Host", 0.75, "serf"},

@@ -70,7 +70,7 @@ var unusualDimensions = []dimension{
 	{"Source", 0.1, "port gateway second"},
 	{"WriteDelay", 0.3, "1ms 20ms 300ms"},
 	{"DialDelay", 0.3, "1s 5s 20s"},
-	{"FirstWriteOnly", 0.1, "true"},
+	{"FirstWriteOnly", 0.2, "true"},
 	{"App", 0.2, "thrice long newest list fill"},
 	{"MetaSize", 0.05, "100 500"},
 	{"AckSize", 0.05, "20 500"},
