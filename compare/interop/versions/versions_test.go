@@ -49,6 +49,7 @@ var releases = []string{
 	"ddd7c6d38592365f3cb51464f716aaf17fc461cf",
 	"4c96308157a81d34989af5f81c322ebe5dc38b39",
 	"2e080ac9505489672de898eee11e77558ea6812f",
+	"dbfa4b2da98258c77cc77249fd0727ccc13cb750",
 	lastRelease,
 }
 
