@@ -21,10 +21,13 @@ type reentry struct {
 
 // beginReentry calls the delegates on behalf of a Join, and returns a reentry on which the caller
 // must call end. It returns nil if the Join does not change the local node's state, because the
-// node is already a member, a Leave is in progress, or its own AliveDelegate rejects it.
+// node is already a member, a Leave is in progress or final, or its own AliveDelegate rejects it.
 func (a *selfAnnouncer) beginReentry(ctx context.Context) (*reentry, error) {
 	r := &reentry{announcer: a, numLeavesEnded: a.numLeavesEnded.Load()}
 	if !a.engine.self.Load().isGone() || r.isCanceled() {
+		return nil, nil
+	}
+	if r.numLeavesEnded > 0 && a.isLeaveFinal {
 		return nil, nil
 	}
 	r.seq = a.lastSeq.Add(1)
