@@ -94,7 +94,11 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 	case reply.kind == helloRejected:
 		return fmt.Errorf("the peer refuses this node: %s", reply.node)
 	case to == "":
-		return c.setup.verifyClaimedName(reply.node, c.ConnectionState())
+		state := c.ConnectionState() // has no chains, because clientConfig does the verification
+		if state.VerifiedChains, err = c.setup.verifyServer("", state); err != nil {
+			return err
+		}
+		return c.setup.verifyClaimedName(reply.node, state)
 	}
 	return nil
 }
