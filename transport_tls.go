@@ -40,7 +40,9 @@ type TLSTransportConfig struct {
 	//   - ClientCAs defaults to RootCAs. Public CAs are never trusted by default.
 	//   - MinVersion defaults to TLS 1.3, unless MaxVersion is lower.
 	//   - NextProtos defaults to this library's own protocol name, so that another server with a
-	//     certificate from the same CA is not mistaken for a node.
+	//     certificate from the same CA is not mistaken for a node. Any other list replaces that
+	//     name, and all nodes then need a name in common. The exception is a list of only HTTP
+	//     and ACME protocols, such as net/http writes: the library's name is added to it.
 	//   - ServerName, if set, is the name for which every node's certificate must be valid. If it
 	//     is empty and VerifyPeer is set, only the chain is verified, and checking names is left to
 	//     VerifyPeer. If neither is set, the certificate must be valid for the node's name or, when
@@ -64,6 +66,8 @@ type TLSTransportConfig struct {
 	// GetTLS must return the same pointer until something changes. If it returns an error, the new
 	// connection fails. Calls never overlap, and while one blocks, the previous configuration is
 	// used. [TLSFiles] returns a suitable function.
+	//
+	// The transport keeps reading the result, so nothing may modify it. Give net/http a clone.
 	GetTLS func() (*tls.Config, error)
 
 	// VerifyPeer, if not nil, checks that a certificate belongs to the named node. If it returns an

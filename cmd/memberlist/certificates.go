@@ -32,7 +32,7 @@ func handshakeFaultOf(err error) handshakeFault {
 	case errors.As(err, new(x509.UnknownAuthorityError)), errors.As(err, new(x509.CertificateInvalidError)),
 		errors.As(err, new(x509.HostnameError)):
 		return handshakeUntrusted
-	case isTLSAlert(err):
+	case isTLSAlert(err) && !isProtocolAlert(err):
 		return handshakeRejected
 	}
 	return handshakeNoFault

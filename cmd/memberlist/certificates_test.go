@@ -11,6 +11,7 @@ import (
 	"math/big"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -355,4 +356,28 @@ func TestCertificateOfJoiningNodeIsReportedByHost(t *testing.T) {
 	require.Len(t, got, 1)
 	require.Equal(t, "certificate", got[0].Kind)
 	require.Equal(t, []string{"10.0.0.9"}, got[0].Nodes)
+}
+
+// A node with other NextProtos ends the handshake before it has seen the command's certificate.
+func TestCommandsDoNotBlameCertificateForProtocolAlert(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := pemFiles(t)
+	files, err := memberlist.TLSFiles(cert, key, ca)
+	require.NoError(t, err)
+	config, err := files()
+	require.NoError(t, err)
+	config.NextProtos = []string{"blue"}
+	other := startNode(t, "blue", func(c *memberlist.Config) { c.TLS = &memberlist.TLSTransportConfig{TLS: config} })
+	addr := other.LocalNode().Address()
+	flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
+	for _, args := range [][]string{
+		slices.Concat([]string{"members"}, flags, []string{addr}),
+		slices.Concat([]string{"doctor"}, flags, []string{startTLSNode(t, ca, cert, key).LocalNode().Address(), addr}),
+	} {
+		out, stderr, _ := runCLI(t, args...)
+		require.Contains(t, out+stderr, "NextProtos")
+		require.NotRegexp(t, "client certificate|program's certificate", out+stderr)
+	}
+	_, err = memberlist.Peek(t.Context(), addr, memberlist.PeekOptions{TLS: &tls.Config{RootCAs: config.RootCAs}})
+	require.Equal(t, handshakeNoFault, handshakeFaultOf(err), err)
 }

@@ -112,6 +112,9 @@ func (d *nodeDiagnosis) checkCertificate() *finding {
 	case errors.As(d.err, new(x509.UnknownAuthorityError)):
 		return d.report(findingCertificate, d.who+" presents a certificate from an unknown CA: "+d.reason()+".",
 			d.adviceIfAtFault(badCertificateAdvice, "its certificate, or the file in -tls-ca, which must hold both CAs while the CA is being replaced"))
+	case isProtocolAlert(d.err):
+		return d.report(findingCertificate, d.who+" does not accept this program's ALPN protocol: "+d.reason()+".",
+			"If it is a node, check NextProtos in its tls.Config. Otherwise another server has taken over its address.")
 	case isTLSAlert(d.err):
 		return d.report(findingCertificate, d.who+" does not accept this program's certificate: "+d.reason()+".",
 			d.adviceIfAtFault(badVerifierAdvice, "its CA file or clock, or the certificate in -tls-cert"))
