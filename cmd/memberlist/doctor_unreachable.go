@@ -131,7 +131,8 @@ func (d *nodeDiagnosis) reportCertificateName() *finding {
 	case d.isAccepted:
 		return d.report(findingCertificate, text,
 			unknownSide+", because it is listed as alive. If all nodes' certificates share a name, set -tls-name. "+
-				"If nodes are verified by their own names, give it a certificate for its name.")
+				"If nodes are verified by their own names, give it a certificate for its name. "+
+				"If they are verified in another way, such as by a SPIFFE ID, set -tls-any-name.")
 	}
 	return d.reportRemovable(findingCertificate, text,
 		"If "+d.Name+" is running there, give it a certificate for its name. Otherwise another node has taken over its address.")

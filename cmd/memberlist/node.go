@@ -70,7 +70,7 @@ func (c *command) create(config *memberlist.Config) (*memberlist.Memberlist, err
 var errNoCertificate = errors.New("-tls-cert and -tls-key are required, because TLS nodes authenticate each other")
 
 // tlsTransport returns a TLS transport. It verifies peer certificates against -tls-name or, if that
-// flag is not set, against each node's name.
+// flag is not set, against each node's name. With -tls-any-name, only the chain is verified.
 func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*memberlist.TLSTransport, error) {
 	if len(secure.Certificates) == 0 {
 		return nil, errNoCertificate
@@ -78,7 +78,10 @@ func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*
 	options := &memberlist.TLSTransportConfig{
 		BindAddr: config.BindAddr, BindPort: config.BindPort, TLS: secure, Logger: log.New(config.LogOutput, "", log.LstdFlags),
 	}
-	if secure.ServerName == "" {
+	switch {
+	case c.acceptsAnyName:
+		options.VerifyPeer = func(string, tls.ConnectionState) error { return nil }
+	case secure.ServerName == "":
 		options.VerifyPeer = memberlist.VerifyNodeName
 	}
 	return memberlist.NewTLSTransport(options)
