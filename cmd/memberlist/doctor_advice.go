@@ -6,6 +6,7 @@ package main
 
 import (
 	"errors"
+	"net"
 	"slices"
 	"syscall"
 
@@ -93,6 +94,8 @@ func (p *checkedNode) isAliveToOthers(nodes []*checkedNode) bool {
 func (p *checkedNode) adviceForAddress() string {
 	advice := downAdvice
 	switch {
+	case errors.As(p.err, new(*net.DNSError)):
+		return "Check the spelling of the name, and this host's DNS resolver."
 	case isRefused(p.err):
 		advice = exitedAdvice
 	case isReset(p.err):

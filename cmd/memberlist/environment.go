@@ -21,7 +21,7 @@ type dialer = func(ctx context.Context, addr string) (net.Conn, error)
 // environment is the network and the random source of one invocation.
 type environment struct {
 	dial     dialer
-	resolver *net.Resolver // looks up SRV records
+	resolver *net.Resolver // looks up SRV records and the addresses of host names
 	// openPingTransport opens the transport for pings to nodes that do not use TLS.
 	openPingTransport func() (memberlist.NodeAwareTransport, error)
 	// refusalDelay is how long dial keeps retrying before it reports a refused connection.

@@ -18,6 +18,23 @@ import (
 // records: one for each port, in that order of priority, and one without a target.
 func startNameServer(t *testing.T, ports ...uint16) *net.Resolver {
 	t.Helper()
+	return serveDNS(t, func(q dns.Question, header dns.RR_Header) (records []dns.RR) {
+		switch {
+		case q.Qtype == dns.TypeA:
+			records = []dns.RR{&dns.A{Hdr: header, A: net.IP{127, 0, 0, 1}}}
+		case q.Qtype == dns.TypeSRV && q.Name == "kv.test.":
+			records = []dns.RR{&dns.SRV{Hdr: header, Target: "."}}
+			for i, port := range ports {
+				records = append(records, &dns.SRV{Hdr: header, Priority: uint16(i), Port: port, Target: "pod.test."})
+			}
+		}
+		return records
+	})
+}
+
+// serveDNS returns a resolver whose name server responds with the result of lookup.
+func serveDNS(t *testing.T, lookup func(dns.Question, dns.RR_Header) []dns.RR) *net.Resolver {
+	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	started := make(chan struct{})
@@ -26,16 +43,7 @@ func startNameServer(t *testing.T, ports ...uint16) *net.Resolver {
 		response := new(dns.Msg).SetReply(query)
 		response.Authoritative = true
 		q := query.Question[0]
-		header := dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET}
-		switch {
-		case q.Qtype == dns.TypeA:
-			response.Answer = []dns.RR{&dns.A{Hdr: header, A: net.IP{127, 0, 0, 1}}}
-		case q.Qtype == dns.TypeSRV && q.Name == "kv.test.":
-			response.Answer = []dns.RR{&dns.SRV{Hdr: header, Target: "."}}
-			for i, port := range ports {
-				response.Answer = append(response.Answer, &dns.SRV{Hdr: header, Priority: uint16(i), Port: port, Target: "pod.test."})
-			}
-		}
+		response.Answer = lookup(q, dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET})
 		_ = w.WriteMsg(response)
 	})
 	go func() { _ = server.ActivateAndServe() }()

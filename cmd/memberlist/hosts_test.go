@@ -1,0 +1,125 @@
+package main
+
+// This file tests host names with several addresses. The nodes are on an in-memory network, but the
+// tests run in real time, because the name server is on loopback.
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"testing"
+
+	"github.com/miekg/dns"
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+func newRealTimeNetwork(t *testing.T) *testNetwork {
+	return &testNetwork{t: t, random: rand.New(rand.NewPCG(1, 0))}
+}
+
+// withHost returns an environment in which kv.test has the given IP addresses. hosts maps an IP
+// address or a name to the address on the network that receives its connections. Other connections
+// to the default port are refused.
+func (n *testNetwork) withHost(hosts map[string]string, ips ...string) environment {
+	env := n.environment()
+	env.resolver = serveDNS(n.t, func(q dns.Question, header dns.RR_Header) (records []dns.RR) {
+		for _, text := range ips {
+			switch ip := netip.MustParseAddr(text); {
+			case q.Name != "kv.test.":
+			case q.Qtype == dns.TypeA && ip.Is4():
+				records = append(records, &dns.A{Hdr: header, A: ip.AsSlice()})
+			case q.Qtype == dns.TypeAAAA && ip.Is6():
+				records = append(records, &dns.AAAA{Hdr: header, AAAA: ip.AsSlice()})
+			}
+		}
+		return records
+	})
+	dial := env.dial
+	closed := n.closedAddr()
+	env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		switch host, port, _ := net.SplitHostPort(addr); {
+		case port != defaultPort:
+		case hosts[host] != "":
+			addr = hosts[host]
+		default:
+			addr = closed
+		}
+		return dial(ctx, addr)
+	}
+	return env
+}
+
+func TestFindOutsiders(t *testing.T) {
+	const a, b, other, other6 = "10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::3"
+	var members []memberlist.NodeState
+	for _, ip := range []string{a, b} {
+		members = append(members, memberlist.NodeState{Node: memberlist.Node{Name: ip, Addr: net.ParseIP(ip), Port: 7946}})
+	}
+	for _, test := range []struct {
+		text       string
+		ips, added []string
+		hasNote    bool
+	}{
+		{"kv", []string{a, b, other}, nil, true},
+		{"dns+kv", []string{a, b, other}, []string{a, other}, true},
+		{"dns+kv", []string{other, b}, []string{b, other}, true},
+		{"dns+kv", []string{a, b}, nil, false},
+		{"dns+kv", []string{a, other6}, nil, false},
+		{"dns+balancer", []string{other, "10.0.0.4"}, nil, false},
+		{"a/dns+kv", []string{a, other}, nil, false},
+	} {
+		seed := &checkedNode{nodeInfo: nodeInfo{Name: test.text, Addr: withPort(test.ips[0])}, list: newNodeIndex().addList(members)}
+		for _, ip := range test.ips {
+			seed.hostAddrs = append(seed.hostAddrs, netip.MustParseAddrPort(withPort(ip)))
+		}
+		var want []string
+		for _, ip := range test.added {
+			want = append(want, withPort(ip))
+		}
+		pass := &passResult{seeds: []*checkedNode{seed}}
+		require.Equal(t, want, pass.addrsToAdd(), test)
+		require.Equal(t, test.hasNote, outsidersNote(pass) != "", test)
+	}
+}
+
+func TestDoctorAdviceForUnknownHostName(t *testing.T) {
+	p := &checkedNode{err: &memberlist.UnreachableError{Err: &net.DNSError{IsNotFound: true}}}
+	require.Contains(t, p.adviceForAddress(), "spelling")
+}
+
+func TestPingChecksOneAddressOverUDPAndTCP(t *testing.T) {
+	t.Parallel()
+	n := newRealTimeNetwork(t)
+	running := addrOf(n.startNode("b"))
+	env := n.withHost(map[string]string{"kv.test.": running, "::1": running}, "127.0.0.1", "::1")
+	out, status := runIn(t, env, "ping", "-timeout", "1s", "kv.test.")
+	require.Equal(t, exitProblem, status)
+	require.Contains(t, out, "no ack from 127.0.0.1:7946")
+	require.NotContains(t, out, "responds over TCP")
+	require.Contains(t, out, "the next one is [::1]:7946")
+}
+
+// A name server may rotate the addresses of a name between the requests of one command.
+func TestForgetUsesHostNameOnce(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "x"})
+		outsider := n.startNode("b")
+		require.NoError(t, nodes[1].Shutdown())
+		await(t, func() bool { return nodes[0].NumMembers() == 1 })
+		env := n.environment()
+		dial := env.dial
+		next := addrOf(nodes[0])
+		env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			if addr == "kv.test:7946" {
+				addr = next
+				next = addrOf(outsider)
+			}
+			return dial(ctx, addr)
+		}
+		out, status := runIn(t, env, "forget", "kv.test", "x")
+		require.Equal(t, exitOK, status, out)
+	})
+}
