@@ -22,13 +22,13 @@ type claimantSet struct {
 	pending map[claimant]bool // the claimants that were added since the last call to take
 }
 
-func (s *claimantSet) add(list *memberList) {
+func (s *claimantSet) add(claimants []claimant) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending == nil {
 		s.pending = make(map[claimant]bool)
 	}
-	for _, other := range list.claimants {
+	for _, other := range claimants {
 		s.pending[other] = true
 	}
 }
