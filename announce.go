@@ -26,7 +26,6 @@ type selfAnnouncer struct {
 
 	numLeavesBegun, numLeavesEnded atomic.Uint64 // calls of Leave; see reentry.isCanceled
 	numReentries                   atomic.Int64  // reentries in progress
-	isLeaveFinal                   bool          // no reentry follows a call of Leave
 }
 
 // bootstrap starts the core and makes the local node a member of its own cluster. If its
