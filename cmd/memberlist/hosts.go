@@ -3,13 +3,14 @@ package main
 // This file handles host names that have several addresses, such as that of a headless Service.
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
+	"time"
 )
 
 // maxOutsiders limits the addresses of one name that doctor adds, so that they leave room in the
@@ -82,15 +83,42 @@ func dialOnly(dial dialer, at string) dialer {
 	return func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx, at) }
 }
 
-// dialSameNode returns a dialer whose connections all go to the IP address that its first
-// connection has reached. It is not safe for concurrent use.
-func dialSameNode(dial dialer) dialer {
-	var reached string
-	return func(ctx context.Context, addr string) (net.Conn, error) {
-		conn, err := dial(ctx, cmp.Or(reached, addr))
-		if err == nil {
-			reached = conn.RemoteAddr().String()
-		}
-		return conn, err
+// sameNodeDialer makes the connections to a host name go to the IP address that the name has led to
+// before, because a name server may rotate the addresses between the requests of one command.
+type sameNodeDialer struct {
+	dialAny dialer
+	// isStrict forbids trying the name's other addresses once that address has become unreachable.
+	isStrict     bool
+	reachedAddrs sync.Map // the IP address and port, by host name and port
+}
+
+// reached returns the address that addr has led to, or addr itself if it has not led to any.
+func (d *sameNodeDialer) reached(addr string) string {
+	if at, ok := d.reachedAddrs.Load(addr); ok {
+		return at.(string)
 	}
+	return addr
+}
+
+func (d *sameNodeDialer) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if _, err := netip.ParseAddrPort(addr); err == nil {
+		return d.dialAny(ctx, addr)
+	}
+	switch at := d.reached(addr); {
+	case at == addr:
+	case d.isStrict:
+		return d.dialAny(ctx, at)
+	default:
+		deadline, _ := ctx.Deadline() // every request has one
+		firstHalf, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+		if conn, err := d.dialAny(firstHalf, at); err == nil {
+			return conn, nil
+		}
+	}
+	conn, err := d.dialAny(ctx, addr)
+	if err == nil {
+		d.reachedAddrs.Store(addr, conn.RemoteAddr().String())
+	}
+	return conn, err
 }

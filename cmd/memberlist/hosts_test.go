@@ -8,7 +8,10 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
@@ -102,6 +105,38 @@ func TestPingChecksOneAddressOverUDPAndTCP(t *testing.T) {
 	require.Contains(t, out, "the next one is [::1]:7946")
 }
 
+// rotating returns an environment in which each connection to kv.test reaches the next of the nodes
+// that is running.
+func (n *testNetwork) rotating(nodes ...*memberlist.Memberlist) environment {
+	env := n.environment()
+	dial := env.dial
+	var numDials atomic.Int32
+	env.dial = func(ctx context.Context, addr string) (conn net.Conn, err error) {
+		if addr != "kv.test:7946" {
+			return dial(ctx, addr)
+		}
+		for range nodes {
+			if conn, err = dial(ctx, addrOf(nodes[int(numDials.Add(1)-1)%len(nodes)])); err == nil {
+				break
+			}
+		}
+		return conn, err
+	}
+	return env
+}
+
+func TestWatchFollowsOneNodeOfHostName(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a, b := n.startNode("a"), n.startNode("b")
+		time.AfterFunc(5500*time.Millisecond, func() { _ = a.Shutdown() })
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		var out strings.Builder
+		require.Equal(t, exitOK, run(ctx, n.rotating(a, b), []string{"watch", "kv.test"}, &errWriter{Writer: &out}, &out), &out)
+		require.Regexp(t, `^\S+ a: alive.*\n\S+ a: no longer listed\n\S+ b: alive.*\n$`, out.String())
+	})
+}
+
 // A name server may rotate the addresses of a name between the requests of one command.
 func TestForgetUsesHostNameOnce(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
@@ -109,17 +144,7 @@ func TestForgetUsesHostNameOnce(t *testing.T) {
 		outsider := n.startNode("b")
 		require.NoError(t, nodes[1].Shutdown())
 		await(t, func() bool { return nodes[0].NumMembers() == 1 })
-		env := n.environment()
-		dial := env.dial
-		next := addrOf(nodes[0])
-		env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			if addr == "kv.test:7946" {
-				addr = next
-				next = addrOf(outsider)
-			}
-			return dial(ctx, addr)
-		}
-		out, status := runIn(t, env, "forget", "kv.test", "x")
+		out, status := runIn(t, n.rotating(nodes[0], outsider), "forget", "kv.test", "x")
 		require.Equal(t, exitOK, status, out)
 	})
 }
