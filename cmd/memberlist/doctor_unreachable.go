@@ -175,10 +175,10 @@ func (d *nodeDiagnosis) checkSilence() *finding {
 		f := d.report(findingSilent, d.silenceText(), advice)
 		f.remove = remove
 		return f
-	case d.noAck && d.transport != transportStandard:
+	case d.noAck && d.pingsOnStreams:
 		return d.report(findingPackets, d.who+" returns its member list, but does not ack pings.", logAdvice)
 	case d.noAck && d.usesTLS:
-		return d.report(findingPackets, d.who+" responds on streams, but not on a TLS connection that carries packets.", logAdvice)
+		return d.report(findingPackets, d.who+" responds on TLS streams, but its acks to packets did not arrive.", tlsPacketAdvice)
 	case d.noAck:
 		return d.report(findingUDP, d.who+" responds over TCP but not over UDP.", sentences(blockedPortAdvice("UDP"), retryAdvice))
 	case d.err != nil:

@@ -3,6 +3,7 @@ package main
 // This file suggests remedies for the errors that end a command.
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -16,7 +17,7 @@ import (
 func (c *command) hint(err error) string {
 	var flagHint, causeHint, addressHint, lossHint, retry string
 	if c.flags.Lookup("transport") != nil { // the command sends requests to a node
-		causeHint = sentences(timeoutHint(err), c.transport.hint(err))
+		causeHint = sentences(timeoutHint(err), c.transport.hint(err), c.certificateNameHint(err))
 		lossHint = delayHint(err)
 	}
 	var otherService *memberlist.UnknownProtocolError
@@ -38,6 +39,19 @@ func (c *command) hint(err error) string {
 	}
 	return joinSentences(flagHint, causeHint, addressHint, lossHint, retry)
 }
+
+// certificateNameHint names the flags for other ways of verifying nodes if a certificate lacks the
+// expected name, and otherwise returns "".
+func (c *command) certificateNameHint(err error) string {
+	if !errors.As(err, new(x509.HostnameError)) || c.tls.name != "" {
+		return ""
+	}
+	return "If the address is right, and " + certificateNameAdvice
+}
+
+// certificateNameAdvice ends a sentence about certificates that lack the nodes' names.
+const certificateNameAdvice = "the nodes are not verified by their own names, set -tls-name for a name that they share, " +
+	"or -tls-any-name for another identity, such as a SPIFFE ID."
 
 // timeoutHint returns the first step after a request to a node has timed out, and "" for any other error.
 func timeoutHint(err error) string {

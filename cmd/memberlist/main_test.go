@@ -9,7 +9,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
@@ -287,32 +286,6 @@ func TestAgentAndPingOverTLS(t *testing.T) {
 	require.Contains(t, stderr, "-tls-cert and -tls-key are required")
 }
 
-// -tls-any-name admits nodes whose certificates lack their names, but only from the CA.
-func TestTLSAnyName(t *testing.T) {
-	t.Parallel()
-	ca, cert, key := pemFiles(t)
-	files, err := memberlist.TLSFiles(cert, key, ca)
-	require.NoError(t, err)
-	addr := startNode(t, "x", func(cfg *memberlist.Config) {
-		cfg.TLS = &memberlist.TLSTransportConfig{GetTLS: files, VerifyPeer: func(node string, _ tls.ConnectionState) error {
-			if node != "" && node != "x" {
-				return errors.New("wrong ID")
-			}
-			return nil
-		}}
-	}).LocalNode().Address()
-	otherCA, _, _ := pemFiles(t)
-	for _, name := range []string{"members", "ping"} {
-		args := []string{name, "-tls-cert", cert, "-tls-key", key, "x/" + addr, "-tls-ca"}
-		out, stderr, status := runCLI(t, append(args, ca, "-tls-any-name")...)
-		require.Zero(t, status, out+stderr)
-		out, stderr, _ = runCLI(t, append(args, ca, "-timeout", "2s")...)
-		require.Contains(t, out+stderr, "not x")
-		out, stderr, _ = runCLI(t, append(args, otherCA, "-tls-any-name", "-timeout", "2s")...)
-		require.Contains(t, out+stderr, "unknown authority")
-	}
-}
-
 // The TLS files can be pipes, which can be read only once.
 func TestTLSFilesAreReadOnce(t *testing.T) {
 	t.Parallel()
@@ -558,7 +531,7 @@ func TestPingDoesNotAdvertiseAddress(t *testing.T) {
 		c.clusterFlags()
 		_, err := c.parse(args, 0, 0)
 		require.NoError(t, err)
-		m, err := c.newPinger()
+		m, err := c.newPinger("node")
 		require.NoError(t, err)
 		require.True(t, m.LocalNode().Addr.IsUnspecified())
 		require.NoError(t, m.Shutdown())

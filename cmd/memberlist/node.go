@@ -77,6 +77,7 @@ func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*
 	}
 	options := &memberlist.TLSTransportConfig{
 		BindAddr: config.BindAddr, BindPort: config.BindPort, TLS: secure, Logger: log.New(config.LogOutput, "", log.LstdFlags),
+		Name: config.Name, // the pinger wraps the transport, which then cannot learn the name from its node
 	}
 	switch {
 	case c.acceptsAnyName:

@@ -1,0 +1,114 @@
+package main
+
+// This file sends pings to nodes that use TLS in such a way that the ack arrives on the connection
+// of the ping, because a firewall or NAT may keep a node from connecting to this host.
+//
+// A TLSTransport sends packets on an incoming connection only if its peer has claimed a name, and
+// has a certificate that would pass as that node's. With any other certificate, pings travel on
+// streams, which need no name. Trying a name is not an option, because a node records each rejected
+// name in its journal, where doctor and why would find it.
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"net"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// claimableName returns a node name that the certificate in secure is valid for, or "" if it would
+// not pass as a node's certificate. With -tls-any-name, only the nodes' VerifyPeer knows such a name.
+func (c *command) claimableName(secure *tls.Config) string {
+	if c.acceptsAnyName || len(secure.Certificates) == 0 {
+		return ""
+	}
+	var chain []*x509.Certificate
+	for _, der := range secure.Certificates[0].Certificate {
+		cert, err := x509.ParseCertificate(der)
+		if err != nil {
+			return ""
+		}
+		chain = append(chain, cert)
+	}
+	switch leaf := chain[0]; {
+	case verifyChain(chain, secure.RootCAs, secure.ServerName) != nil:
+		return ""
+	case len(leaf.DNSNames) > 0:
+		return leaf.DNSNames[0]
+	case len(leaf.IPAddresses) > 0:
+		return leaf.IPAddresses[0].String()
+	}
+	return ""
+}
+
+// tlsStreamPinger sends each ping on a stream of a TLSTransport, like a TCP fallback ping (W59).
+type tlsStreamPinger struct {
+	*command
+	streams *memberlist.TLSTransport
+}
+
+// newTLSStreamPinger returns a pinger that does not claim a name, like a request for a member list.
+func (c *command) newTLSStreamPinger() (pinger, error) {
+	secure, err := c.tlsConfig()
+	if err != nil {
+		return nil, err
+	}
+	if _, err := c.keyring(); err != nil {
+		return nil, err
+	}
+	streams, err := c.tlsTransport(&memberlist.Config{LogOutput: io.Discard}, secure)
+	if err != nil {
+		return nil, err
+	}
+	return tlsStreamPinger{c, streams}, nil
+}
+
+// PingContext returns the time from sending a ping on an open stream until the ack arrives.
+func (p tlsStreamPinger) PingContext(ctx context.Context, name string, addr net.Addr) (time.Duration, error) {
+	return p.pingOnStream(ctx, name, func(ctx context.Context) (net.Conn, error) {
+		return p.open(ctx, memberlist.Address{Addr: addr.String(), Name: name})
+	})
+}
+
+// open opens a stream to a node. The transport's dial cannot be canceled, so open leaves it behind
+// if ctx ends. It then lasts until its timeout, or until Shutdown.
+func (p tlsStreamPinger) open(ctx context.Context, to memberlist.Address) (net.Conn, error) {
+	type result struct {
+		conn net.Conn
+		err  error
+	}
+	dialed := make(chan result)
+	go func() {
+		conn, err := p.streams.DialAddressTimeout(to, p.timeout)
+		select {
+		case dialed <- result{conn, err}:
+		case <-ctx.Done():
+			if err == nil {
+				_ = conn.Close()
+			}
+		}
+	}()
+	select {
+	case r := <-dialed:
+		return r.conn, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (p tlsStreamPinger) Shutdown() error { return p.streams.Shutdown() }
+
+// pingOnTLSStream pings a node once. Unlike a ping in a packet, it returns the reason why either
+// side has rejected the connection, such as a wrong name.
+func (c *command) pingOnTLSStream(ctx context.Context, name string, to net.Addr) error {
+	pinger, err := c.newTLSStreamPinger()
+	if err != nil {
+		return err
+	}
+	defer pinger.Shutdown()
+	_, err = pinger.PingContext(ctx, name, to)
+	return err
+}
