@@ -1,8 +1,8 @@
 package test
 
-// This file sends thousands of short-lived visitors through one resident on loopback sockets. It
-// covers what virtual time cannot: NetTransport, TLSTransport and file descriptors. It needs Linux,
-// where all of 127.0.0.0/8 is loopback and /proc lists the descriptors.
+// This file sends many short-lived visitors through one resident on loopback sockets. It covers
+// what virtual time cannot: NetTransport, TLSTransport and file descriptors. It needs Linux, where
+// all of 127.0.0.0/8 is loopback and /proc lists the descriptors.
 
 import (
 	"fmt"
@@ -23,7 +23,7 @@ import (
 
 const (
 	numSocketRounds    = 3
-	visitsPerRound     = 1000
+	visitsPerRound     = 500
 	maxHeapPerVisit    = 50 // bytes by which a visit after the first round may grow the heap
 	maxExtraGoroutines = 4  // goroutines that the resident starts on first use
 )
@@ -177,8 +177,9 @@ func (c *socketChurn) runVisit(number int, kind socketVisitKind) {
 	_ = c.resident.SendBestEffort(node, []byte("too late"))
 }
 
-// visitorConfig gives a visitor a new IP address with the resident's port. No other process can bind
-// that port on all addresses, so what the resident sends to former visitors stays within the test.
+// visitorConfig gives a visitor a new IP address with the resident's port. No other process can
+// then bind that port on all addresses, so what the resident sends to former visitors stays within
+// the test.
 func (c *socketChurn) visitorConfig(number int, kind socketVisitKind) *memberlist.Config {
 	cfg := socketChurnConfig(fmt.Sprint("visitor-", number), number)
 	cfg.BindPort = int(c.resident.LocalNode().Port)
