@@ -77,3 +77,37 @@ func TestNightlyHostileFailsIfRatioIsExceeded(t *testing.T) {
 		t.Error("the run passed although a ratio was exceeded")
 	}
 }
+
+const (
+	virtualTimePassed = "--- PASS: TestUptimeInVirtualTime (480.00s)\n"
+	socketsPassed     = "--- PASS: TestUptimeOnSockets (400.00s)\n"
+)
+
+func TestNightlyUptimePassesOnlyIfBothTestsHaveRun(t *testing.T) {
+	parts, _ := nightly(t, "", "-list")
+	requireInOrder(t, parts, "\nuptime\n")
+
+	const socketsSkipped = "--- SKIP: TestUptimeOnSockets (0.00s)\n"
+	for _, test := range []struct{ printed, want string }{
+		{socketsPassed + virtualTimePassed, "## uptime: passed"},
+		{socketsSkipped + virtualTimePassed, "TestUptimeOnSockets has not run"},
+		{socketsPassed, "TestUptimeInVirtualTime has not run"},
+	} {
+		output, passed := nightly(t, printing(test.printed), "uptime")
+		requireInOrder(t, output, test.want)
+		if wantPassed := strings.HasSuffix(test.want, "passed"); passed != wantPassed {
+			t.Errorf("passed is %t instead of %t:\n%s", passed, wantPassed, output)
+		}
+	}
+}
+
+func TestNightlyUptimeReportsFailedCheckAndSeed(t *testing.T) {
+	t.Setenv("FIRST", "7")
+	const failedCheck = "    --- FAIL: TestUptimeInVirtualTime/RecoversAfterChurn/goroutines (0.00s)\n"
+	laterLines := strings.Repeat("    --- PASS: another check\n", 20)
+	output, passed := nightly(t, printing(failedCheck+laterLines)+"exit 1", "uptime")
+	requireInOrder(t, output, "## uptime: FAILED", "  go test ./test ", " -uptime -seed 7\n", failedCheck)
+	if passed {
+		t.Error("the run passed although a check failed")
+	}
+}
