@@ -144,15 +144,11 @@ func (t *baseTransport) sniff(conn net.Conn, protocols []string) (replay *replay
 	return &replayedConn{conn, io.MultiReader(bytes.NewReader(prefix), conn)}, fromNode, err
 }
 
-// webProtocols are the ALPN names of HTTP and of the ACME challenge through which a web server
-// obtains its certificate.
-var webProtocols = []string{"h2", "http/1.1", "http/1.0", "acme-tls/1"}
-
 // sniffPrefix reports whether a connection that starts with prefix comes from a node. decided is
 // false if more bytes are needed. protocols lists the ALPN protocols that nodes offer, and is empty
 // if nodes do not use TLS.
 //
-// A TLS connection starts with the byte 22. webProtocols never identify a node, because the
+// A TLS connection starts with the byte 22. Web protocols never identify a node, because the
 // application may have copied its protocol list from a web server.
 func sniffPrefix(prefix []byte, protocols []string) (fromNode, decided bool) {
 	switch {
@@ -166,7 +162,7 @@ func sniffPrefix(prefix []byte, protocols []string) (fromNode, decided bool) {
 	errRead := errors.New("the first message was read")
 	config := &tls.Config{GetConfigForClient: func(client *tls.ClientHelloInfo) (*tls.Config, error) {
 		fromNode = slices.ContainsFunc(client.SupportedProtos, func(offered string) bool {
-			return !slices.Contains(webProtocols, offered) && slices.Contains(protocols, offered)
+			return !isWebProtocol(offered) && slices.Contains(protocols, offered)
 		})
 		return nil, errRead
 	}}

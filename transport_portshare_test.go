@@ -27,7 +27,7 @@ import (
 func TestListenerSniffsNodesByALPN(t *testing.T) {
 	node := []string{tlsProtocol + helloV2Suffix, tlsProtocol}
 	// These settings were copied from a web server.
-	copied := baseTLSConfig(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos
+	copied := acceptedProtocols([]string{"h2", "http/1.1", "acme-tls/1"})
 	for what, test := range map[string]struct {
 		first     []byte
 		protocols []string

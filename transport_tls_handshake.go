@@ -12,31 +12,9 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"slices"
 	"strings"
 	"time"
 )
-
-// tlsProtocol is the default ALPN protocol of all connections. Both sides require that a protocol
-// is negotiated, so that another server or client with a certificate from the same CA is not
-// mistaken for a node.
-const tlsProtocol = "memberlist-tls"
-
-// nodeProtocols returns the ALPN protocols to use for a tls.Config with the given NextProtos.
-//
-// A list of only webProtocols comes from a configuration that the node shares with a web server or
-// client, so it does not replace tlsProtocol. It stays in front, because nodes of earlier versions
-// with such a configuration accept nothing else. Any other list is the application's choice, which
-// may serve to keep clusters apart.
-func nodeProtocols(configured []string) []string {
-	if slices.ContainsFunc(configured, func(p string) bool { return !slices.Contains(webProtocols, p) }) {
-		return configured
-	}
-	return slices.Concat(configured, []string{tlsProtocol})
-}
-
-// helloV2Suffix is appended to an ALPN protocol name to signal version 2 of the hello.
-const helloV2Suffix = "/2"
 
 // dialNode connects c to a node, as the packet connection of p or, if p is nil, as a stream. It
 // returns once both sides have accepted each other.
@@ -207,18 +185,6 @@ func (t *TLSTransport) replyToHello(c *tlsConn, h tlsHello) error {
 	}
 	return rejection
 }
-
-// wrapHandshakeError wraps err in errNotANode if the two sides have no ALPN protocol in common.
-func wrapHandshakeError(err error) error {
-	if isProtocolMismatch(err) {
-		return fmt.Errorf("%w: %w", errNotANode, err)
-	}
-	return err
-}
-
-// isProtocolMismatch reports whether a handshake failed because the two sides have no ALPN protocol
-// in common. It matches on the text, because crypto/tls has no error type for this case.
-func isProtocolMismatch(err error) bool { return strings.Contains(err.Error(), "application protocol") }
 
 // isTLSAlert reports whether err is a TLS alert sent by the peer.
 func isTLSAlert(err error) bool {

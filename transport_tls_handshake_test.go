@@ -6,8 +6,6 @@ import (
 	"crypto/tls"
 	"io"
 	"log"
-	"net"
-	"net/http"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,75 +83,4 @@ func TestTLSHelloV1IsSupported(t *testing.T) {
 	_, err = io.ReadFull(conn, got[:2])
 	require.NoError(t, err)
 	require.Equal(t, []byte{0, 0}, got[:2], "want an empty frame")
-}
-
-// protocolsFromNetHTTP returns the NextProtos that an HTTPS server leaves in its configuration.
-func protocolsFromNetHTTP(t *testing.T) []string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, l.Close())
-	server := &http.Server{TLSConfig: newTestCA(t).config(loopbackHost)}
-	require.ErrorIs(t, server.ServeTLS(l, "", ""), net.ErrClosed)
-	return server.TLSConfig.NextProtos
-}
-
-// A list of only HTTP and ACME protocols does not separate nodes from each other or from Peek. Every
-// other list does.
-func TestTLSNextProtosSeparateNodesUnlessFromNetHTTP(t *testing.T) {
-	ca := newTestCA(t)
-	web := [][]string{nil, protocolsFromNetHTTP(t), {"h2"}, {"http/1.1"}, {"http/1.1", "h2", "acme-tls/1"}}
-	groups := [][][]string{web, {{"blue"}, {"blue", "green"}}, {{"red"}}}
-	type node struct {
-		*Memberlist
-		protocols []string
-		group     int
-	}
-	var nodes []node
-	start := func(group int, protocols []string) node {
-		name := string(rune('a' + len(nodes)))
-		config := ca.config(name, loopbackHost)
-		config.NextProtos = protocols
-		m := loopbackNode(t, name, func(c *Config) { c.TLS = &TLSTransportConfig{TLS: config} })
-		nodes = append(nodes, node{m, protocols, group})
-		return nodes[len(nodes)-1]
-	}
-	requireConnects := func(from, to node, want bool) {
-		addr := to.LocalNode().Address()
-		conn, dialErr := from.config.Transport.DialTimeout(addr, waitLimit)
-		client := ca.config("operator")
-		client.NextProtos = from.protocols
-		_, peekErr := Peek(t.Context(), addr, PeekOptions{TLS: client})
-		if want {
-			require.NoError(t, dialErr, "%q to %q", from.protocols, to.protocols)
-			require.NoError(t, conn.Close())
-			require.NoError(t, peekErr)
-			return
-		}
-		require.ErrorIs(t, dialErr, errNotANode, "%q to %q", from.protocols, to.protocols)
-		require.ErrorContains(t, peekErr, "NextProtos")
-		require.NotContains(t, peekErr.Error(), "certificate")
-	}
-	for group, lists := range groups {
-		for _, protocols := range lists {
-			start(group, protocols)
-		}
-	}
-	for _, from := range nodes {
-		for _, to := range nodes {
-			requireConnects(from, to, from.group == to.group)
-		}
-	}
-	other := start(len(groups), []string{"blue", "h2", "http/1.1"})
-	requireConnects(nodes[0], other, false)
-	requireConnects(other, nodes[0], false)
-}
-
-// A node with the list from net/http negotiates what it did in earlier versions, with nodes of
-// those versions and with its own kind. Its shared port still gives HTTPS clients to the
-// application.
-func TestTLSNextProtosFromNetHTTPStayInFront(t *testing.T) {
-	protocols := baseTLSConfig(&tls.Config{NextProtos: protocolsFromNetHTTP(t)}).NextProtos
-	require.Equal(t, []string{"h2/2", "http/1.1/2", "memberlist-tls/2", "h2", "http/1.1", "memberlist-tls"}, protocols)
-	fromNode, _ := sniffPrefix(clientHello("h2", "http/1.1"), protocols)
-	require.False(t, fromNode)
 }

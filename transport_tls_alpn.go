@@ -1,0 +1,84 @@
+package memberlist
+
+// This file chooses the ALPN protocols of TLSTransport and Peek. They tell nodes from other TLS
+// servers and clients, and signal the version of the hello.
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// tlsProtocol is the default ALPN protocol of all connections. Both sides require that a protocol
+// is negotiated, so that another server or client with a certificate from the same CA is not
+// mistaken for a node.
+const tlsProtocol = "memberlist-tls"
+
+// helloV2Suffix is appended to an ALPN protocol name to signal version 2 of the hello.
+const helloV2Suffix = "/2"
+
+var errNotANode = errors.New("the peer is not a node of this library: no common ALPN protocol")
+
+// isWebProtocol reports whether protocol is the ALPN name of HTTP, or of the ACME challenge through
+// which a web server obtains its certificate.
+func isWebProtocol(protocol string) bool {
+	return slices.Contains([]string{"h2", "http/1.1", "http/1.0", "acme-tls/1"}, protocol)
+}
+
+// nodeProtocols returns the protocols of a node whose tls.Config has the given NextProtos.
+//
+// A list of only web protocols comes from a configuration that the node shares with a web server or
+// client, so it does not replace tlsProtocol. It is kept, because nodes of earlier versions with
+// such a configuration accept nothing else. Any other list is the application's choice, which may
+// serve to keep clusters apart.
+func nodeProtocols(configured []string) []string {
+	if slices.ContainsFunc(configured, func(p string) bool { return !isWebProtocol(p) }) {
+		return configured
+	}
+	return slices.Concat([]string{tlsProtocol}, configured)
+}
+
+// isSharedWithWeb reports whether a web server with the configured NextProtos would negotiate
+// protocol too. Only the name with helloV2Suffix then shows that a server is a node.
+func isSharedWithWeb(protocol string, configured []string) bool {
+	return slices.Contains(configured, protocol) && slices.ContainsFunc(configured, isWebProtocol)
+}
+
+// acceptedProtocols returns the list for a node's incoming connections, in order of preference. It
+// has each of nodeProtocols for both versions of the hello.
+func acceptedProtocols(configured []string) (accepted []string) {
+	for _, protocol := range nodeProtocols(configured) {
+		accepted = append(accepted, protocol+helloV2Suffix, protocol)
+	}
+	return accepted
+}
+
+// offeredProtocols returns the list for a node's outgoing connections.
+func offeredProtocols(configured []string) []string {
+	return slices.DeleteFunc(acceptedProtocols(configured), func(p string) bool { return isSharedWithWeb(p, configured) })
+}
+
+// peekProtocols returns the list for Peek. It avoids helloV2Suffix where it can, because that is
+// how a server tells Peek from a node that tries to join.
+func peekProtocols(configured []string) (offered []string) {
+	for _, protocol := range nodeProtocols(configured) {
+		if isSharedWithWeb(protocol, configured) {
+			protocol += helloV2Suffix
+		}
+		offered = append(offered, protocol)
+	}
+	return offered
+}
+
+// wrapHandshakeError wraps err in errNotANode if the two sides have no ALPN protocol in common.
+func wrapHandshakeError(err error) error {
+	if isProtocolMismatch(err) {
+		return fmt.Errorf("%w: %w", errNotANode, err)
+	}
+	return err
+}
+
+// isProtocolMismatch reports whether a handshake failed because the two sides have no ALPN protocol
+// in common. It matches on the text, because crypto/tls has no error type for this case.
+func isProtocolMismatch(err error) bool { return strings.Contains(err.Error(), "application protocol") }
