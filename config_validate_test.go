@@ -309,7 +309,7 @@ func TestConfigWarnsOfSuspiciousDurations(t *testing.T) {
 			}
 			before := v.Field(i).Int()
 			for d, want := range map[time.Duration]string{
-				30:                     "%s is 30ns: write 30 * time.Second for seconds",
+				30:                     "%s is 30ns: write 30 * time.Second for seconds, or 30 * time.Millisecond for milliseconds",
 				200 * time.Microsecond: "%s is 200µs: the minimum is 1ms",
 				-6893488147419103232:   "%s is -1914857h49m", // 30 * time.Second * time.Second
 				time.Millisecond:       "",
@@ -341,7 +341,7 @@ func TestCreateWarnsOfDurationsWithoutUnit(t *testing.T) {
 	_ = m.WaitSettled(t.Context(), SettleOptions{Quiet: 5})
 	requireLen(t, lines.containing("SettleOptions.Quiet is 5ns: write 5 * time.Second for seconds"), 1)
 	_, err := Peek(t.Context(), m.LocalNode().Address(), PeekOptions{Timeout: 5})
-	require.EqualError(t, err, "PeekOptions.Timeout is 5ns: write 5 * time.Second for seconds")
+	require.ErrorContains(t, err, "PeekOptions.Timeout is 5ns: write 5 * time.Second for seconds")
 	// Leave and UpdateNode wait through callWithTimeout.
 	err = callWithTimeout(5, func(ctx context.Context) error {
 		<-ctx.Done()

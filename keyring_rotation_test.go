@@ -222,7 +222,7 @@ func TestRotateKeyToleratesClockJump(t *testing.T) {
 		}()
 		took := measureDuration(func() { require.NoError(t, m.RotateKey(t.Context(), newKey, time.Minute)) })
 		require.InDelta(t, inUse+time.Minute, took, float64(15*time.Second))
-		require.EqualError(t, m.RotateKey(t.Context(), oldKey, 30), "within is 30ns: write 30 * time.Second for seconds")
+		require.ErrorContains(t, m.RotateKey(t.Context(), oldKey, 30), "within is 30ns: write 30 * time.Second for seconds")
 		require.Equal(t, [][]byte{newKey}, m.config.Keyring.GetKeys())
 	})
 }

@@ -47,7 +47,8 @@ func checkDuration(name string, d time.Duration) error {
 	case time.Millisecond/10 <= d && d < minPeriod:
 		return fmt.Errorf("%s is %v: the minimum is %v", name, d, minPeriod)
 	case 0 < d && d < minPeriod:
-		return fmt.Errorf("%s is %v: write %d * time.Second for seconds", name, d, d)
+		return fmt.Errorf("%s is %v: write %[3]d * time.Second for seconds, or %[3]d * time.Millisecond for milliseconds",
+			name, d, int64(d))
 	case d < -maxPeriod:
 		return fmt.Errorf("%s is %v, which suggests an overflow: do not multiply a duration by time.Second", name, d)
 	}
