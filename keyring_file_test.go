@@ -3,6 +3,7 @@ package memberlist
 // This file tests the reading of key files.
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/hex"
 	"fmt"
@@ -78,6 +79,31 @@ func TestKeyFileErrorsNameLineAndCause(t *testing.T) {
 		require.ErrorContains(t, err, want)
 		require.ErrorContains(t, err, path)
 		require.NotContains(t, err.Error(), good[:4])
+	}
+}
+
+// Appending to a file without a final line break joins two keys. Two hexadecimal keys of 16 bytes
+// then form a valid key, so they are not tested.
+func TestKeyFileErrorNamesMissingLineBreak(t *testing.T) {
+	var keys []string
+	for _, size := range []int{16, 24, 32} {
+		key := bytes.Repeat([]byte{0xa5, 0x17}, size/2)
+		keys = append(keys, base64.StdEncoding.EncodeToString(key), hex.EncodeToString(key))
+	}
+	for _, first := range keys {
+		for _, second := range keys {
+			if first == keys[1] && second == first {
+				continue
+			}
+			_, err := parseKeys(first + second + "\n")
+			require.ErrorContains(t, err, "add the missing line break", first+second)
+			require.NotContains(t, err.Error(), first[:4])
+		}
+	}
+	for _, text := range []string{"correct-horse-battery-staple-and-a-few-words-to-spare", keys[0] + "?"} {
+		_, err := parseKeys(text)
+		require.Error(t, err)
+		require.NotContains(t, err.Error(), "line break")
 	}
 }
 

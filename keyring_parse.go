@@ -209,6 +209,21 @@ func looksLikePassphrase(text string) bool {
 	return numUpperOrDigit == 0 || (text[0] == '/' && numUpperOrDigit <= 2)
 }
 
+// mayBeJoinedKeys reports whether text is two keys without a separator, as when a key is appended
+// to a file that lacks a final line break.
+func mayBeJoinedKeys(text string) bool {
+	const maxLen = 256 // more than two keys of 32 bytes take, with separators between the bytes
+	if len(text) > maxLen {
+		return false
+	}
+	for i := range text {
+		if isEncodedKey([]byte(text[:i])) && isEncodedKey([]byte(text[i:])) {
+			return true
+		}
+	}
+	return false
+}
+
 // parseKeys parses the content of a key file. It rejects two consecutive lines of 16
 // space-separated hexadecimal bytes as ambiguous: they could be two keys, or one 32-byte key as
 // printed by od.
@@ -221,6 +236,9 @@ func parseKeys(text string) (keys [][]byte, err error) {
 				continue
 			}
 			key, err := ParseKey(entry)
+			if err != nil && mayBeJoinedKeys(entry) {
+				err = fmt.Errorf("%w; if these are two keys, add the missing line break between them", err)
+			}
 			isHexDump := len(key) == 16 && len(strings.Fields(entry)) > 1
 			if isHexDump && prevIsHexDump {
 				err = errors.New("this line and the previous one could be one 32-byte key or two 16-byte keys: " +
