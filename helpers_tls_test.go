@@ -252,6 +252,35 @@ func (n *tlsNet) startCluster(names []string, change func(*TLSTransportConfig)) 
 	return cluster.nodes
 }
 
+// plainDialer returns a function that opens connections without TLS from a new endpoint.
+func (n *tlsNet) plainDialer() func(ctx context.Context, addr string) (net.Conn, error) {
+	endpoint := n.NewTransport("")
+	return func(ctx context.Context, addr string) (net.Conn, error) { return n.dial(ctx, endpoint, addr) }
+}
+
+// peekAs calls Peek with the configuration of a transport.
+func (n *tlsNet) peekAs(from *TLSTransport, addr string) error {
+	_, err := Peek(n.t.Context(), addr, PeekOptions{TLS: from.current.Load().source, Dial: n.plainDialer()})
+	return err
+}
+
+// startNode starts a node with the LAN preset on a transport.
+func (n *tlsNet) startNode(transport *TLSTransport) *Memberlist {
+	cfg := DefaultLANConfig()
+	cfg.Name = transport.localName()
+	cfg.Logger = quietLogger()
+	cfg.Transport = transport
+	return newTestCluster(n.t).start(cfg)
+}
+
+// makeReplaceable sets c.GetTLS to return what the result points to, which is c.TLS at first.
+func makeReplaceable(c *TLSTransportConfig) *atomic.Pointer[tls.Config] {
+	config := new(atomic.Pointer[tls.Config])
+	config.Store(c.TLS)
+	c.GetTLS = func() (*tls.Config, error) { return config.Load(), nil }
+	return config
+}
+
 // mockListener accepts the incoming streams of a MockNetwork endpoint.
 type mockListener struct{ *MockTransport }
 

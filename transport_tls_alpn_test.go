@@ -25,27 +25,6 @@ func withProtocols(protocols []string) func(*TLSTransportConfig) {
 	return func(c *TLSTransportConfig) { c.TLS.NextProtos = slices.Clone(protocols) }
 }
 
-// plainDialer returns a function that opens connections without TLS from a new endpoint.
-func (n *tlsNet) plainDialer() func(ctx context.Context, addr string) (net.Conn, error) {
-	endpoint := n.NewTransport("")
-	return func(ctx context.Context, addr string) (net.Conn, error) { return n.dial(ctx, endpoint, addr) }
-}
-
-// peekAs calls Peek with the configuration of a transport.
-func (n *tlsNet) peekAs(from *TLSTransport, addr string) error {
-	_, err := Peek(n.t.Context(), addr, PeekOptions{TLS: from.current.Load().source, Dial: n.plainDialer()})
-	return err
-}
-
-// startNode starts a node with the LAN preset on a transport.
-func (n *tlsNet) startNode(transport *TLSTransport) *Memberlist {
-	cfg := DefaultLANConfig()
-	cfg.Name = transport.localName()
-	cfg.Logger = quietLogger()
-	cfg.Transport = transport
-	return newTestCluster(n.t).start(cfg)
-}
-
 // A list of only web protocols does not separate nodes from each other or from Peek. Every other
 // list does.
 func TestTLSNextProtosSeparateNodesUnlessFromWeb(t *testing.T) {
@@ -173,14 +152,11 @@ func TestTLSConfigSharedWithWebServerSurvivesRenewal(t *testing.T) {
 		}
 		var nodes []*Memberlist
 		for _, name := range []string{"before", "after", "never"} {
-			config := new(atomic.Pointer[tls.Config])
-			config.Store(n.config(name, loopbackHost))
-			configs[name] = config
-			if name == "before" {
-				share(name)
-			}
 			nodes = append(nodes, n.startNode(n.open(name, func(c *TLSTransportConfig) {
-				c.GetTLS = func() (*tls.Config, error) { return config.Load(), nil }
+				configs[name] = makeReplaceable(c)
+				if name == "before" {
+					share(name)
+				}
 			})))
 			if name == "after" {
 				synctest.Wait()

@@ -90,7 +90,9 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 		if state.VerifiedChains, err = c.setup.verifyServer("", state); err != nil {
 			return err
 		}
-		return c.setup.verifyClaimedName(reply.node, state)
+		err = c.setup.verifyClaimedName(reply.node, state)
+		t.rejections.recordNamed(reply.node, err) // the peer does not learn of a rejection this late
+		return err
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ package memberlist
 // status page and the journal need this record to name the cause.
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -26,13 +27,33 @@ func asPeerCertRejection(err error) error {
 	return newKindError(errPeerCertRejected, "%w", err)
 }
 
-// isOwnCertRejected reports whether err means that the peer rejected the local node's certificate.
-// crypto/tls exposes the kind of an alert only as text.
+// deniedHelloError is a rejection by the application's GetConfigForClient. At that point, the state
+// of the connection does not describe the client yet, so the error does.
+type deniedHelloError struct {
+	error
+	protocol   string // the client's first ALPN protocol
+	serverName string
+}
+
+func (e *deniedHelloError) Unwrap() error { return e.error }
+
+// denyAccess notifies a client that GetConfigForClient has rejected it with err, and returns the
+// error for the handshake. crypto/tls would send only internal_error, which also stands for faults
+// of the server, so the client could not record a rejection.
+func denyAccess(client *tls.ClientHelloInfo, err error) error {
+	// This is a plaintext record with the fatal alert access_denied (RFC 8446, sections 5.1 and 6).
+	_, _ = client.Conn.Write([]byte{21, 3, 3, 0, 2, 2, 49})
+	return &deniedHelloError{asPeerCertRejection(err), cmp.Or(client.SupportedProtos...), client.ServerName}
+}
+
+// isOwnCertRejected reports whether err means that the peer rejected the local node's certificate,
+// or denied it access before that. crypto/tls exposes the kind of an alert only as text.
 func isOwnCertRejected(err error) bool {
 	var alert *net.OpError
 	for cause := err; errors.As(cause, &alert); cause = alert.Err {
 		if isTLSAlert(alert) {
-			return strings.Contains(alert.Err.Error(), "certificate")
+			text := alert.Err.Error()
+			return strings.Contains(text, "certificate") || strings.Contains(text, "access denied")
 		}
 	}
 	return errors.Is(err, errOwnCertRejected)
@@ -90,6 +111,10 @@ func (r *certRejections) recordNamed(peer string, err error) {
 // record the rejection themselves.
 func (r *certRejections) recordFailedHandshake(c *tlsConn, err error) {
 	state := c.ConnectionState()
+	var denied *deniedHelloError
+	if errors.As(err, &denied) {
+		state = tls.ConnectionState{NegotiatedProtocol: denied.protocol, ServerName: denied.serverName}
+	}
 	isNode := strings.HasSuffix(state.NegotiatedProtocol, helloV2Suffix)
 	askedForMember := state.ServerName != "" && state.ServerName != c.setup.source.ServerName
 	if isNode && !askedForMember && isCertificateRejection(err) {

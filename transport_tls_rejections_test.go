@@ -4,8 +4,10 @@ package memberlist
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"log"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -24,10 +26,7 @@ type revokingCluster struct {
 func newRevokingCluster(n *tlsNet) *revokingCluster {
 	r := &revokingCluster{configs: make(map[string]*atomic.Pointer[tls.Config])}
 	nodes := n.startCluster([]string{"a", "b", "x"}, func(c *TLSTransportConfig) {
-		config := new(atomic.Pointer[tls.Config])
-		config.Store(c.TLS)
-		r.configs[c.Name] = config
-		c.GetTLS = func() (*tls.Config, error) { return config.Load(), nil }
+		r.configs[c.Name] = makeReplaceable(c)
 		c.VerifyPeer = func(node string, state tls.ConnectionState) error {
 			if r.isRevoked.Load() && state.PeerCertificates[0].Subject.CommonName == "x" {
 				return errors.New("revoked")
@@ -83,6 +82,80 @@ func TestTLSRejectionOfMemberWithOtherCAIsReported(t *testing.T) {
 		requireCertificateVerdict(t, r.a, "This node rejected the certificate of x")
 		requireCertificateVerdict(t, r.x, "This node rejected the certificates of a and b")
 	})
+}
+
+// The members' callbacks begin to reject x. GetConfigForClient sees only incoming connections, so
+// it rejects every client, on every node.
+func TestTLSRejectionOfMemberByAnyCallbackIsReported(t *testing.T) {
+	for callback, install := range tlsCallbacks {
+		t.Run(callback, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				var isRejecting atomic.Bool
+				configs := make(map[string]*atomic.Pointer[tls.Config])
+				nodes := newTLSNet(t).startCluster([]string{"a", "x"}, func(c *TLSTransportConfig) {
+					if c.Name == "a" || callback == "GetConfigForClient" {
+						install(c, func(callbackArgs) error {
+							if isRejecting.Load() {
+								return errors.New("revoked")
+							}
+							return nil
+						})
+					}
+					configs[c.Name] = makeReplaceable(c)
+				})
+				isRejecting.Store(true)
+				configs["a"].Store(configs["a"].Load().Clone()) // closes the open connections
+				time.Sleep(time.Minute)
+				requireCertificateVerdict(t, nodes[1], "This node's certificate was rejected by a")
+				requireCertificateVerdict(t, nodes[0], " x. ")
+			})
+		})
+	}
+}
+
+// Nodes present a renewed certificate even if their peers reject it. They cannot know the reason,
+// so the status page refers to the peers' logs, which have it.
+func TestTLSRejectionAfterUnsuitableRenewalLeadsToCause(t *testing.T) {
+	for cause, test := range map[string]struct {
+		renewed []string
+		change  func(*x509.Certificate)
+		logged  string
+	}{
+		"clientAuth": {
+			[]string{"a", "b"},
+			func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} },
+			"incompatible key usage",
+		},
+		"wrong name": {
+			[]string{"a"},
+			func(c *x509.Certificate) { c.DNSNames = []string{"other"} },
+			"valid for other, not a",
+		},
+	} {
+		t.Run(cause, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				n := newTLSNet(t)
+				lines := new(logBuffer)
+				configs := make(map[string]*atomic.Pointer[tls.Config])
+				nodes := n.startCluster([]string{"a", "b"}, func(c *TLSTransportConfig) {
+					configs[c.Name] = makeReplaceable(c)
+					if c.Name == "b" {
+						c.Logger = log.New(lines, "", 0)
+					}
+				})
+				for _, name := range test.renewed {
+					template := n.template(name)
+					test.change(template)
+					configs[name].Store(&tls.Config{Certificates: []tls.Certificate{n.issue(template)}, RootCAs: n.pool()})
+				}
+				time.Sleep(time.Minute)
+				requireCertificateVerdict(t, nodes[0], "")
+				require.Regexp(t, "rejected by b. Their logs have the reason, such as .*"+cause,
+					verdictOf(t, nodes[0].StatusHandler(StatusOptions{})).Reasons[0])
+				require.NotEmpty(t, lines.containing(test.logged))
+			})
+		})
+	}
 }
 
 func TestTLSRejectionBySeedCountsAsResponse(t *testing.T) {
