@@ -56,7 +56,7 @@ func differences(addrs []string, lists [][]nodeInfo) []difference {
 func (c *command) diff(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
-	addrs, err := c.parseAddrs(ctx, args, 2, 1000)
+	addrs, _, err := c.parseAddrs(ctx, args, 2, 1000)
 	if err != nil {
 		return 0, err
 	}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -11,11 +12,9 @@ import (
 	"strings"
 	"sync"
 	"time"
-)
 
-// maxOutsiders limits the addresses of one name that doctor adds, so that they leave room in the
-// sample. A note names the others.
-const maxOutsiders = 8
+	"github.com/memberlist/memberlist"
+)
 
 // lookupAddrs returns the addresses of "host:port", with the IPv4 addresses first.
 func (c *command) lookupAddrs(ctx context.Context, addr string) ([]netip.AddrPort, error) {
@@ -32,47 +31,97 @@ func (c *command) lookupAddrs(ctx context.Context, addr string) ([]netip.AddrPor
 	return addrs, err
 }
 
-// findOutsiders returns one address of a seed's host name that belongs to a live member, and the
-// name's addresses of the same family that the pass has not accounted for. A name that does not
-// lead directly to a member, such as a load balancer's, has no outsiders.
-func (r *passResult) findOutsiders(seed *checkedNode) (member string, outsiders []string) {
-	isMember := func(at netip.AddrPort) bool { return hasLiveMemberAt(at.String(), r.seeds) }
-	first := slices.IndexFunc(seed.hostAddrs, isMember)
-	if name, _ := splitName(seed.Name); first < 0 || name != "" { // a node name stands for one node
-		return "", nil
+// resolveGiven sets the IP addresses of an address from the command line, whose request has ended
+// with list or with p.err. p.Addr becomes the address that the request went to, so that the other
+// checks judge the same node. However, a member that has an address of each family is known by
+// only one of them, so the other family counts only if the list has a node there.
+func (c *command) resolveGiven(ctx context.Context, p *checkedNode, list *memberList) {
+	_, p.Addr, _ = parseTarget(p.Name)
+	used := c.sameNode.reached(p.Addr)
+	if failed := (*net.OpError)(nil); errors.As(p.err, &failed) && failed.Addr != nil {
+		used = failed.Addr.String()
 	}
-	checked := slices.Concat(r.nodes, r.seeds)
-	for _, at := range seed.hostAddrs {
-		isChecked := slices.ContainsFunc(checked, func(p *checkedNode) bool {
-			return p.Addr == at.String() && len(p.hostAddrs) <= 1 // a name may have led to any of its addresses
-		})
-		if at.Addr().Is4() == seed.hostAddrs[first].Addr().Is4() && !isChecked && !isMember(at) {
+	p.hostAddrs, _ = c.lookupAddrs(ctx, p.Addr)
+	isListed := list != nil && slices.ContainsFunc(list.Nodes, func(n memberlist.NodeState) bool { return n.Address() == used })
+	for i, at := range p.hostAddrs {
+		isKnownFamily := isListed || isSameFamily(at, p.hostAddrs[0])
+		if i == 0 || (at.String() == used && isKnownFamily) {
+			p.Addr = at.String()
+		}
+	}
+}
+
+func isSameFamily(a, b netip.AddrPort) bool { return a.Addr().Is4() == b.Addr().Is4() }
+
+// accountsFor reports whether the pass has checked an address, or has found a live member there. It
+// does not count the response from a name with several addresses, which may be of either family.
+func (r *passResult) accountsFor(at netip.AddrPort) bool {
+	addr := at.String()
+	return hasLiveMemberAt(addr, r.seeds) ||
+		slices.ContainsFunc(r.nodes, func(p *checkedNode) bool { return p.Addr == addr }) ||
+		slices.ContainsFunc(r.seeds, func(p *checkedNode) bool { return p.Addr == addr && len(p.hostAddrs) <= 1 })
+}
+
+// findOutsiders returns the addresses of a given host name that the pass does not account for, in
+// the family that the members use. A name that does not lead directly to a member, such as a load
+// balancer's, has no outsiders, unless the pass has not found any member.
+func (r *passResult) findOutsiders(given *checkedNode) (outsiders []string) {
+	first := slices.IndexFunc(given.hostAddrs, func(at netip.AddrPort) bool {
+		return r.numMembers == 0 || hasLiveMemberAt(at.String(), r.seeds)
+	})
+	if name, _ := splitName(given.Name); first < 0 || name != "" { // a node name stands for one node
+		return nil
+	}
+	for _, at := range given.hostAddrs {
+		if isSameFamily(at, given.hostAddrs[first]) && !r.accountsFor(at) {
 			outsiders = append(outsiders, at.String())
 		}
 	}
-	return seed.hostAddrs[first].String(), outsiders
+	return outsiders
 }
 
-// addrsToAdd returns the addresses that the second pass needs because of names with the prefix dns+.
-// It omits most members' addresses, which would crowd the dead members out of the sample. One of
-// them is needed, because the name may lead to an outsider next time.
+// addrsToAdd returns the outsiders of the names with the prefix dns+, which the second pass examines.
+// The live members among the names' addresses are left to the sample.
 func (r *passResult) addrsToAdd() (addrs []string) {
-	for _, seed := range r.seeds {
-		hasPrefix := strings.HasPrefix(strings.ToLower(strings.TrimSpace(seed.Name)), "dns+")
-		if member, outsiders := r.findOutsiders(seed); hasPrefix && len(outsiders) > 0 {
-			addrs = slices.Concat(addrs, []string{member}, outsiders[:min(len(outsiders), maxOutsiders)])
+	for _, p := range r.given {
+		if strings.HasPrefix(strings.ToLower(strings.TrimSpace(p.Name)), "dns+") {
+			outsiders := r.findOutsiders(p)
+			addrs = append(addrs, outsiders[:min(len(outsiders), maxNodesPerName)]...)
 		}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(addrs)))
 }
 
+// findSRVOutsiders returns up to maxNodesPerName of the surplus targets from parseAddrs for which the
+// pass does not account at any address.
+func (c *command) findSRVOutsiders(ctx context.Context, pass *passResult, surplus []string) (outsiders []string) {
+	resolved := make([][]netip.AddrPort, len(surplus))
+	slots := make(chan struct{}, maxNodesPerName)
+	var lookups sync.WaitGroup
+	for i, target := range surplus {
+		slots <- struct{}{}
+		lookups.Go(func() {
+			defer func() { <-slots }()
+			_, addr, _ := parseTarget(target)
+			resolved[i], _ = c.lookupAddrs(ctx, addr) // the second pass reports an error
+		})
+	}
+	lookups.Wait()
+	for i, target := range surplus {
+		if len(outsiders) < maxNodesPerName && !slices.ContainsFunc(resolved[i], pass.accountsFor) {
+			outsiders = append(outsiders, target)
+		}
+	}
+	return outsiders
+}
+
 // outsidersNote returns a note about the first given host name that has outsiders, or "" if there
 // is none.
 func outsidersNote(pass *passResult) string {
-	for _, seed := range pass.seeds {
-		if _, outsiders := pass.findOutsiders(seed); len(outsiders) > 0 {
+	for _, p := range pass.given {
+		if outsiders := pass.findOutsiders(p); len(outsiders) > 0 {
 			return fmt.Sprintf(inflect("%s also has the {address|addresses} %s, where no live member is listed. "+
-				"If a node should run there, add {that address|those addresses} to this command.", outsiders), seed.Name, joinNames(outsiders))
+				"If a node should run there, add {that address|those addresses} to this command.", outsiders), p.Name, joinNames(outsiders))
 		}
 	}
 	return ""

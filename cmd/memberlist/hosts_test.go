@@ -5,9 +5,11 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -67,8 +69,8 @@ func TestFindOutsiders(t *testing.T) {
 		hasNote    bool
 	}{
 		{"kv", []string{a, b, other}, nil, true},
-		{"dns+kv", []string{a, b, other}, []string{a, other}, true},
-		{"dns+kv", []string{other, b}, []string{b, other}, true},
+		{"dns+kv", []string{a, b, other}, []string{other}, true},
+		{"dns+kv", []string{other, b}, []string{other}, true},
 		{"dns+kv", []string{a, b}, nil, false},
 		{"dns+kv", []string{a, other6}, nil, false},
 		{"dns+balancer", []string{other, "10.0.0.4"}, nil, false},
@@ -82,10 +84,63 @@ func TestFindOutsiders(t *testing.T) {
 		for _, ip := range test.added {
 			want = append(want, withPort(ip))
 		}
-		pass := &passResult{seeds: []*checkedNode{seed}}
+		pass := &passResult{seeds: []*checkedNode{seed}, given: []*checkedNode{seed}, numMembers: len(members)}
 		require.Equal(t, want, pass.addrsToAdd(), test)
 		require.Equal(t, test.hasNote, outsidersNote(pass) != "", test)
 	}
+}
+
+func TestDoctorJudgesAddressThatHostNameLedTo(t *testing.T) {
+	const first, second, other6 = "10.0.0.1:7946", "10.0.0.2:7946", "[fd00::2]:7946"
+	env := newRealTimeNetwork(t).withHost(nil, "10.0.0.1", "10.0.0.2", "fd00::2")
+	listsOther6 := &memberList{}
+	listsOther6.Nodes = []memberlist.NodeState{{Node: memberlist.Node{Addr: net.ParseIP("fd00::2"), Port: 7946}}}
+	for _, test := range []struct {
+		reached, failed string
+		list            *memberList
+		want            string
+	}{
+		{reached: first, want: first},
+		{reached: second, want: second},
+		{failed: first, want: first},
+		{failed: second, want: second},
+		{reached: other6, list: listsOther6, want: other6},
+		{reached: other6, list: &memberList{}, want: "10.0.0."},
+	} {
+		c := &command{environment: env}
+		p := &checkedNode{nodeInfo: nodeInfo{Name: "kv.test."}}
+		if test.failed != "" {
+			p.err = &memberlist.UnreachableError{Err: &net.OpError{Addr: udpAddr(netip.MustParseAddrPort(test.failed))}}
+		} else {
+			c.sameNode.reachedAddrs.Store("kv.test.:7946", test.reached)
+		}
+		c.resolveGiven(t.Context(), p, test.list)
+		require.Contains(t, p.Addr, test.want, test)
+	}
+}
+
+// The name leads to an address that does not respond, although a node runs at its other address.
+func TestDoctorTriesOtherAddressesWithDNSPrefix(t *testing.T) {
+	t.Parallel()
+	n := newRealTimeNetwork(t)
+	env := n.withHost(map[string]string{"127.0.0.2": addrOf(n.startNode("b"))}, "127.0.0.1", "127.0.0.2")
+	await(t, func() bool { // on a busy host, the node can time out too
+		return reportIn(t, env, "-timeout", "200ms", "dns+kv.test.").Members == 1
+	})
+}
+
+func TestDoctorExaminesOutsiderInLastOfManySRVRecords(t *testing.T) {
+	t.Parallel()
+	n := newRealTimeNetwork(t)
+	node := n.startNode("a")
+	ports := slices.Repeat([]uint16{node.LocalNode().Port}, maxNodesPerName+2)
+	stale := netip.MustParseAddrPort(n.closedAddr()).Port()
+	env := n.environment()
+	env.resolver = startNameServer(t, append(ports, stale)...)
+	await(t, func() bool { // on a busy host, the node can time out too
+		findings := reportIn(t, env, "-timeout", "500ms", "dnssrv+kv.test.").Findings
+		return len(findings) == 1 && findings[0].Nodes[0] == fmt.Sprint("pod.test.:", stale)
+	})
 }
 
 func TestDoctorAdviceForUnknownHostName(t *testing.T) {

@@ -16,8 +16,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// maxSRVNodes limits how many records of one SRV name are used.
-const maxSRVNodes = 128
+// maxNodesPerName limits how many nodes of one SRV name or host name are queried as given addresses.
+const maxNodesPerName = 128
 
 // cutSRVPrefix splits "[name/]dnssrv+address", and reports whether text has that form.
 func cutSRVPrefix(text string) (name, addr string, found bool) {
@@ -49,7 +49,7 @@ func (c *command) resolveSRV(ctx context.Context, text string) ([]string, error)
 		return nil, fmt.Errorf("%s: %w", printable(text), cmp.Or(err, errors.New("no SRV records found")))
 	}
 	var addrs []string
-	for _, srv := range records[:min(len(records), maxSRVNodes)] {
+	for _, srv := range records {
 		addr := net.JoinHostPort(srv.Target, port)
 		if !hasPort && srv.Port != 0 {
 			addr = net.JoinHostPort(srv.Target, strconv.Itoa(int(srv.Port)))
@@ -63,21 +63,22 @@ func (c *command) resolveSRV(ctx context.Context, text string) ([]string, error)
 }
 
 // parseAddrs is parse for a command whose arguments are all addresses. It replaces each SRV name
-// with all of its nodes.
-func (c *command) parseAddrs(ctx context.Context, args []string, least, most int) ([]string, error) {
+// with its first maxNodesPerName nodes, and returns the others as surplus.
+func (c *command) parseAddrs(ctx context.Context, args []string, least, most int) (addrs, surplus []string, err error) {
 	given, err := c.parse(args, least, most)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	var all []string
 	for _, text := range given {
-		addrs, err := c.resolveSRV(ctx, text)
+		nodes, err := c.resolveSRV(ctx, text)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		all = append(all, addrs...)
+		numUsed := min(len(nodes), maxNodesPerName)
+		addrs = append(addrs, nodes[:numUsed]...)
+		surplus = append(surplus, nodes[numUsed:]...)
 	}
-	return all, nil
+	return addrs, surplus, nil
 }
 
 // parseFirstAddr is parse for a command whose first argument is the address of one node. It
@@ -91,6 +92,7 @@ func (c *command) parseFirstAddr(ctx context.Context, args []string, most int) (
 	if err != nil {
 		return nil, err
 	}
+	addrs = addrs[:min(len(addrs), maxNodesPerName)]
 	for len(addrs) > 1 {
 		if _, err := c.peek(ctx, addrs[0]); !errors.As(err, new(*memberlist.UnreachableError)) {
 			break

@@ -87,7 +87,7 @@ func TestCommandsAcceptLookupPrefixes(t *testing.T) {
 	}
 
 	c := &command{environment: env, flags: flag.NewFlagSet("doctor", flag.ContinueOnError)}
-	addrs, err := c.parseAddrs(t.Context(), []string{"10.0.0.1", "dnssrv+kv.test."}, 1, 2)
+	addrs, _, err := c.parseAddrs(t.Context(), []string{"10.0.0.1", "dnssrv+kv.test."}, 1, 2)
 	require.NoError(t, err)
 	require.Equal(t, []string{"10.0.0.1", "pod.test.:1", fmt.Sprint("pod.test.:", first), fmt.Sprint("pod.test.:", second), "pod.test.:7946"}, addrs)
 }
