@@ -327,3 +327,28 @@ func TestDoctorLimitsClaimantsThatItContacts(t *testing.T) {
 		})
 	}
 }
+
+// A node of another cluster has got the address of a stopped claimant. That cluster is in a
+// start-first update of a member whose name this cluster uses too.
+func TestDoctorIgnoresClaimantsOfAnotherCluster(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		asX := func(cfg *memberlist.Config) { cfg.Name = "x" }
+		keepRecords := func(cfg *memberlist.Config) { cfg.PushPullInterval = time.Minute }
+		ours := n.startCluster([]string{"a", "x"}, keepRecords)
+		stopped := n.startNode("stopped", asX, keepRecords)
+		n.Cut("stopped", "x")
+		join(t, stopped, ours[0])
+		time.Sleep(3 * time.Second)
+
+		stranger := n.restartAdvertising(stopped, addrOf(stopped), func(cfg *memberlist.Config) { cfg.Name = "stranger" })
+		join(t, n.startNode("their x", asX), stranger)
+		time.Sleep(2 * time.Second)
+		join(t, n.startNode("their new x", asX), stranger)
+		time.Sleep(5 * time.Second)
+
+		report := reportIn(t, n.environment(), addrOf(ours[0]))
+		require.Empty(t, report.Findings)
+		require.Len(t, report.Notes, 1)
+		require.Contains(t, report.Notes[0], "stopped or been renamed: x at "+addrOf(stranger)+".")
+	})
+}
