@@ -5,8 +5,11 @@ package memberlist
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"net"
 	"net/netip"
+	"syscall"
 	"testing"
 	"time"
 
@@ -92,6 +95,42 @@ func TestContextCauseIsWrappedInErrors(t *testing.T) {
 			require.ErrorIs(t, err, context.Canceled, name)
 			require.ErrorIs(t, err, errCause, name)
 			require.NotErrorIs(t, err, ErrTimeout, name)
+		}
+	})
+}
+
+// The cause of a context can be any error of the application, such as the end of one of its own
+// streams. A push/pull must not report that as the behavior of its peer.
+func TestContextCauseIsNotTakenForEndOfStream(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("n1")
+		silent, slow := c.addFakePeer("silent", nil), c.addFakePeer("slow", nil)
+		silent.serveStreams(func(net.Conn) { <-t.Context().Done() })
+		slow.serveStreams(func(conn net.Conn) {
+			response := slow.encodePushPull(false, nil, slow.selfEntry())
+			_, _ = conn.Write(response[:len(response)/2])
+			<-t.Context().Done()
+		})
+		for _, peer := range []*fakePeer{silent, slow} {
+			for _, end := range []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, syscall.ECONNRESET} {
+				cause := fmt.Errorf("reading the settings: %w", end)
+				join := func(ctx context.Context) {
+					_, err := m.JoinContext(ctx, []string{peer.transport.addr.String()})
+					require.ErrorIs(t, err, ctx.Err())
+					require.ErrorIs(t, err, cause)
+					require.NotErrorIs(t, err, ErrLabelMismatch)
+					require.NotErrorIs(t, err, ErrMalformed)
+					require.False(t, isUnreachable(err), err)
+					require.NotContains(t, err.Error(), "the peer closed")
+				}
+				canceled, cancel := context.WithCancelCause(t.Context())
+				time.AfterFunc(time.Second, func() { cancel(cause) })
+				join(canceled)
+				limited, release := context.WithTimeoutCause(t.Context(), time.Second, cause)
+				join(limited)
+				release()
+			}
 		}
 	})
 }
