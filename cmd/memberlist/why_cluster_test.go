@@ -35,6 +35,8 @@ type faultyCluster struct {
 	numSaving    int           // number of nodes, from the first, that have peers files
 	dir          string        // holds the peers files
 
+	changes []func(*memberlist.Config) // applied to the Config of every process
+
 	mu        sync.Mutex
 	rand      *rand.Rand
 	addrs     []string // the current address of each node
@@ -51,11 +53,12 @@ func newFaultyCluster(t *testing.T, size int) *faultyCluster { return newSavingC
 
 // newSavingCluster is like newFaultyCluster, but the first numSaving nodes save their peers and
 // journals.
-func newSavingCluster(t *testing.T, size, numSaving int) *faultyCluster {
+func newSavingCluster(t *testing.T, size, numSaving int, changes ...func(*memberlist.Config)) *faultyCluster {
 	seed := testSeed(t)
 	c := &faultyCluster{
 		t: t, numSaving: numSaving, nodes: make([]*memberlist.Memberlist, size), addrs: make([]string, size),
 		rand: rand.New(rand.NewPCG(seed, 2)), endpoints: make(map[string]*faultyEndpoint), hung: make(map[int]bool),
+		changes: changes,
 	}
 	if numSaving > 0 {
 		c.dir = t.TempDir()
@@ -217,6 +220,9 @@ func (c *faultyCluster) create(node int, subnet byte) {
 	cfg.Name, cfg.Transport, cfg.LogOutput, cfg.EnableCompression = faultyName(node), e, io.Discard, false
 	if node < c.numSaving {
 		cfg.PeersFile = filepath.Join(c.dir, cfg.Name)
+	}
+	for _, change := range c.changes {
+		change(cfg)
 	}
 	m, err := memberlist.Create(cfg)
 	require.NoError(c.t, err)
