@@ -71,6 +71,31 @@ func TestLongPathsLetTwoSitesMerge(t *testing.T) {
 	})
 }
 
+// While a round trip exceeds TCPTimeout, reconnect pings are acked, but every dial fails. Those acks
+// must not delay the healing by more than an eighth of the absence once the path has recovered.
+func TestLongPathsDoNotDelayHealingAfterCongestion(t *testing.T) {
+	const partitionTime, congestionTime = 3 * time.Minute, 15 * time.Minute
+	dskitTimers := func(cfg *memberlist.Config) {
+		cfg.TCPTimeout = 2 * time.Second
+		cfg.ProbeInterval = 5 * time.Second
+		cfg.ProbeTimeout = 2 * time.Second
+	}
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.grow(3, dskitTimers, noCompression)
+		time.Sleep(30 * time.Second)
+		c.network.Partition(localNodeNames(nodes[:1]))
+		time.Sleep(partitionTime)
+		c.network.SetLatency(3*time.Second, 0)
+		c.network.Heal()
+		time.Sleep(congestionTime)
+		require.Equal(t, 1, nodes[0].NumMembers())
+		c.network.SetLatency(time.Millisecond, 0)
+		waitUntil(t, (partitionTime+congestionTime)/8, "the cluster heals", func() bool {
+			return allHaveNumMembers(nodes, len(nodes))
+		})
+	})
+}
+
 // On a transport that may be built on connections, the pings of an address check wait for a dial
 // check. Their acks then arrive two round trips after the check began, which is later than
 // ProbeTimeout although each round trip is shorter.

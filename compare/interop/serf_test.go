@@ -27,21 +27,7 @@ const agentPackage = "github.com/memberlist/memberlist/compare/interop/serfag
 // TestSerf exercises all of Serf's features in one cluster of four agents. Two are built with
 // v0.7.0, and two with this library through a replace directive.
 func TestSerf(t *testing.T) {
-	dir := t.TempDir()
-	kinds := []string{filepath.Join(dir, "agent-theirs"), filepath.Join(dir, "agent-ours")}
-	child.Go(t, "", "build", "-o", kinds[0], agentPackage)
-	child.Go(t, "", "build", "-modfile", child.DropInModfile(t), "-mod=mod", "-o", kinds[1], agentPackage)
-
-	s := &serfCluster{t: t, top: t, dir: dir, keys: []string{testKey(1), testKey(2)}}
-	s.port = freePort(t, "127.200.0.1")
-	for i, name := range []string{"a1", "b1", "a2", "b2"} {
-		s.start(kinds[i%2], name, fmt.Sprintf("127.200.%d.1", i))
-		if i > 0 {
-			response := s.mustRun(name, "join", s.addr(s.order[i-1]))
-			require.Equal(t, 1, response.Count)
-		}
-	}
-	s.awaitStatuses("", "alive", "alive", "alive", "alive")
+	s := newSerfCluster(t)
 	for _, part := range []struct {
 		name string
 		run  func(*testing.T)
@@ -59,6 +45,53 @@ func TestSerf(t *testing.T) {
 			part.run(t)
 		})
 	}
+}
+
+// TestSerfLeaveOutlastsRejoinLoopInMixedPool lets an agent of this library leave while its loop keeps
+// joining an agent of v0.7.0, which runs at the address of a failed member.
+func TestSerfLeaveOutlastsRejoinLoopInMixedPool(t *testing.T) {
+	if testing.Short() {
+		t.Skip("-short: package dropin tests the same without v0.7.0")
+	}
+	s := newSerfCluster(t)
+	crashed := s.procs["a2"]
+	crashed.Kill()
+	s.awaitStatuses("a2", "alive", "alive", "failed", "alive")
+	s.start(crashed.binary, "a3", crashed.ip)
+	s.mustRun("a3", "join", s.addr("a1"))
+	s.poll("b2 lists a3", func() bool { return s.mustRun("b2", "members").Members["a3"].Status == "alive" })
+
+	s.mustRun("b2", "leave")
+	numJoins := func() int { return strings.Count(s.procs["b2"].Log.String(), "attempting reconnect") }
+	numJoinsAtLeave := numJoins()
+	s.poll("b2 joins three more times", func() bool { return numJoins() > numJoinsAtLeave+3 })
+	for _, name := range []string{"a1", "b1", "a3"} {
+		s.poll(name+" sees the leave", func() bool { return s.mustRun(name, "members").Members["b2"].Status == "left" })
+		events := s.mustRun(name, "events").Lines
+		events = slices.DeleteFunc(events, func(event string) bool { return !strings.HasSuffix(event, " b2") })
+		require.Equal(t, []string{"member-join b2", "member-leave b2"}, events, name)
+	}
+}
+
+// newSerfCluster starts four agents, and waits until they list each other. The agents a1 and a2 run
+// v0.7.0, and b1 and b2 run this library.
+func newSerfCluster(t *testing.T) *serfCluster {
+	dir := t.TempDir()
+	kinds := []string{filepath.Join(dir, "agent-theirs"), filepath.Join(dir, "agent-ours")}
+	child.Go(t, "", "build", "-o", kinds[0], agentPackage)
+	child.Go(t, "", "build", "-modfile", child.DropInModfile(t), "-mod=mod", "-o", kinds[1], agentPackage)
+
+	s := &serfCluster{t: t, top: t, dir: dir, keys: []string{testKey(1), testKey(2)}}
+	s.port = freePort(t, "127.200.0.1")
+	for i, name := range []string{"a1", "b1", "a2", "b2"} {
+		s.start(kinds[i%2], name, fmt.Sprintf("127.200.%d.1", i))
+		if i > 0 {
+			response := s.mustRun(name, "join", s.addr(s.order[i-1]))
+			require.Equal(t, 1, response.Count)
+		}
+	}
+	s.awaitStatuses("", "alive", "alive", "alive", "alive")
+	return s
 }
 
 func testKey(fill byte) string {

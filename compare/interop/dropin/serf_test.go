@@ -38,6 +38,11 @@ func TestSerfControlsReconnecting(t *testing.T) {
 		"other setting":      {preset: memberlist.DefaultLANConfig, setting: "ProbeInterval", forceLeave: true},
 		"chosen interval":    {preset: memberlist.DefaultLANConfig, setting: "ReconnectInterval", forceLeave: true, wantMerged: true},
 		"chosen timeout":     {preset: memberlist.DefaultWANConfig, setting: "ReconnectTimeout", forceLeave: true, wantMerged: true},
+		"copy of WAN":        {preset: copyOfExported(memberlist.DefaultWANConfig), forceLeave: true},
+		"copy of local":      {preset: copyOfExported(memberlist.DefaultLocalConfig), forceLeave: true},
+		"chosen in a copy": {
+			preset: copyOfExported(memberlist.DefaultLANConfig), setting: "ReconnectInterval", forceLeave: true, wantMerged: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, ok := reflect.TypeFor[memberlist.Config]().FieldByName(run.setting); run.setting != "" && !ok {
@@ -86,6 +91,21 @@ func TestSerfControlsReconnecting(t *testing.T) {
 				require.Equal(t, run.wantMerged, numMembers() > 2)
 			})
 		})
+	}
+}
+
+// copyOfExported returns a function that copies only the exported fields of a preset, as libraries
+// do that merge or copy structs by reflection.
+func copyOfExported(preset func() *memberlist.Config) func() *memberlist.Config {
+	return func() *memberlist.Config {
+		copied := new(memberlist.Config)
+		from := reflect.ValueOf(preset()).Elem()
+		for i := range from.NumField() {
+			if field := reflect.ValueOf(copied).Elem().Field(i); field.CanSet() {
+				field.Set(from.Field(i))
+			}
+		}
+		return copied
 	}
 }
 
