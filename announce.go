@@ -26,6 +26,7 @@ type selfAnnouncer struct {
 
 	numLeavesBegun, numLeavesEnded atomic.Uint64 // calls of Leave; see reentry.isCanceled
 	numReentries                   atomic.Int64  // reentries in progress
+	isLeaveFinal                   bool          // Join does not bring the node back after Leave
 }
 
 // bootstrap starts the core and makes the local node a member of its own cluster. If its

@@ -27,7 +27,7 @@ func (a *selfAnnouncer) beginReentry(ctx context.Context) (*reentry, error) {
 	if !a.engine.self.Load().isGone() || r.isCanceled() {
 		return nil, nil
 	}
-	if r.numLeavesEnded > 0 && a.config.isLeaveFinal() {
+	if r.numLeavesEnded > 0 && a.isLeaveFinal {
 		return nil, nil
 	}
 	r.seq = a.lastSeq.Add(1)
