@@ -50,8 +50,9 @@ type TLSTransportConfig struct {
 	//     because other members know only the node's name.
 	//
 	// GetCertificate, GetClientCertificate, GetConfigForClient, VerifyConnection and
-	// VerifyPeerCertificate work as they do in crypto/tls. However, only a certificate in
-	// Certificates gets the metrics and the status page's warning about its expiry.
+	// VerifyPeerCertificate work as they do in crypto/tls. An error from one of the last three is
+	// reported as a rejection of the peer's certificate. Only a certificate in Certificates gets
+	// the metrics and the status page's warning about its expiry.
 	//
 	// With InsecureSkipVerify or any other ClientAuth, a peer without a verified certificate can
 	// become a member unless the application's callbacks reject it, and the transport logs a
