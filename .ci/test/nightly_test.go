@@ -111,3 +111,13 @@ func TestNightlyUptimeReportsFailedCheckAndSeed(t *testing.T) {
 		t.Error("the run passed although a check failed")
 	}
 }
+
+func TestNightlyServicesLintsAndTestsItsModule(t *testing.T) {
+	parts, _ := nightly(t, "", "-list")
+	requireInOrder(t, parts, "\nservices\n")
+
+	const failsInTests = `echo "${0##*/} $*"; [ "$1" != test ]`
+	output, _ := nightly(t, failsInTests, "services")
+	requireInOrder(t, output, "## services: FAILED",
+		"make lint MODULES=compare/services\n", "go test -C compare/services ./...\n")
+}
