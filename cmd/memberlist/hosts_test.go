@@ -125,7 +125,8 @@ func TestDoctorTriesOtherAddressesWithDNSPrefix(t *testing.T) {
 	n := newRealTimeNetwork(t)
 	env := n.withHost(map[string]string{"127.0.0.2": addrOf(n.startNode("b"))}, "127.0.0.1", "127.0.0.2")
 	await(t, func() bool { // on a busy host, the node can time out too
-		return reportIn(t, env, "-timeout", "200ms", "dns+kv.test.").Members == 1
+		out, _ := runIn(t, env, "doctor", "-timeout", "200ms", "dns+kv.test.")
+		return strings.Contains(out, "Found 1 member ")
 	})
 }
 
@@ -137,10 +138,9 @@ func TestDoctorExaminesOutsiderInLastOfManySRVRecords(t *testing.T) {
 	stale := netip.MustParseAddrPort(n.closedAddr()).Port()
 	env := n.environment()
 	env.resolver = startNameServer(t, append(ports, stale)...)
-	await(t, func() bool { // on a busy host, the node can time out too
-		findings := reportIn(t, env, "-timeout", "500ms", "dnssrv+kv.test.").Findings
-		return len(findings) == 1 && findings[0].Nodes[0] == fmt.Sprint("pod.test.:", stale)
-	})
+	findings := reportIn(t, env, "-timeout", generousTimeout.String(), "dnssrv+kv.test.").Findings
+	require.Len(t, findings, 1)
+	require.Equal(t, []string{fmt.Sprint("pod.test.:", stale)}, findings[0].Nodes)
 }
 
 func TestDoctorAdviceForUnknownHostName(t *testing.T) {
