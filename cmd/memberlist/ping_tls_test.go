@@ -197,7 +197,11 @@ func TestCommandsWorkWithEachVerification(t *testing.T) {
 				succeed("ping", addr)
 				require.Equal(t, v.usesStreams, strings.Contains(succeed("doctor", addr), "the delivery of packets was not checked"))
 			}
-			require.Zero(t, transport.Stats().Dials, "the node has connected to the tool")
+			// The ack to a retransmitted ping can cause a dial after the tool has exited, which fails.
+			require.Eventually(t, func() bool {
+				stats := transport.Stats()
+				return stats.Dials == stats.DialsFailed
+			}, generousTimeout, time.Millisecond, "the node has connected to the tool")
 			require.Equal(t, v.usesStreams, transport.Stats().PacketsReceived == 0)
 
 			b, _ := v.startNode(ca, "b", 0)
