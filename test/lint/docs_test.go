@@ -102,7 +102,7 @@ func TestDocsChecklistSearchMatchesRows(t *testing.T) {
 	section, _, _ = strings.Cut(section, "\n#")
 
 	var searched, listed []string
-	for _, m := range regexp.MustCompile(`-e '([^']+)'`).FindAllStringSubmatch(section, -1) {
+	for _, m := range regexp.MustCompile(`(?:-e |modules=)'([^']+)'`).FindAllStringSubmatch(section, -1) {
 		searched = append(searched, strings.Split(m[1], "|")...)
 	}
 	_, rows, _ := strings.Cut(section, "---|\n")
