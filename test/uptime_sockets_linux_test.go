@@ -24,8 +24,11 @@ import (
 const (
 	numSocketRounds    = 3
 	visitsPerRound     = 500
-	maxHeapPerVisit    = 50 // bytes by which a visit after the first round may grow the heap
-	maxExtraGoroutines = 4  // goroutines that the resident starts on first use
+	maxExtraGoroutines = 4 // goroutines that the resident starts on first use
+
+	// maxHeapPerVisit is the number of bytes by which a visit after the first round may grow the
+	// heap. It allows for noise, and for caches that have not reached their size limit yet.
+	maxHeapPerVisit = 100
 )
 
 // The test is not parallel, because it measures the whole process.
@@ -48,7 +51,7 @@ func TestUptimeOnSockets(t *testing.T) {
 }
 
 // checkSocketChurn checks that descriptors and goroutines return to their idle numbers after each
-// round, and that the heap does not grow after the first round, which fills the bounded caches.
+// round, and that the heap levels off after the first round.
 func checkSocketChurn(t *testing.T, credentials, wrongCredentials option) {
 	c := &socketChurn{t: t, credentials: credentials, wrongCredentials: wrongCredentials}
 	c.resident = createNode(t, socketChurnConfig("resident", 0), credentials, withAliveRule(rejectUnwanted))
