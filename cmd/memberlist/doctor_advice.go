@@ -21,7 +21,8 @@ const (
 	// tlsPacketAdvice is for a TLS node that responds on streams, while its acks to packets are missing.
 	tlsPacketAdvice = "If the application wraps its TLSTransport, the node may connect back to send an ack, " +
 		"which this host's firewall or a NAT can block. To rule that out, run this command on the node's host. " +
-		"If the node's log shows that -tls-cert does not pass as a node's certificate, set -tls-any-name. " + retryAdvice
+		"If the node's log shows that -tls-cert does not pass as a node's certificate, " +
+		"set -tls-name for a name that the nodes share, or else -tls-any-name. " + retryAdvice
 	// stalledStreamAdvice names the faults that stall a connection, but do not affect UDP pings.
 	stalledStreamAdvice = "Check the node's log for a lack of file descriptors, and the path for an MTU black hole, which drops only large packets."
 	// exitedAdvice is for a refused connection, which a firewall can cause as well as a closed port.

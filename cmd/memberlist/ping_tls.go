@@ -44,6 +44,29 @@ func (c *command) claimableName(secure *tls.Config) string {
 	return ""
 }
 
+// verifyUnnamedNode checks the certificate of the node at to before a ping without a name claims
+// the tool's name there. It does nothing for other pings.
+//
+// A certificate that lacks its node's name usually means that -tls-name or -tls-any-name is missing,
+// and that the node would reject the claim. A ping with a name finds that out before it makes the
+// claim. Otherwise only the node's reply has the name, so a stream without a claim goes first.
+func (c *command) verifyUnnamedNode(ctx context.Context, name string, to net.Addr) error {
+	if name != "" || c.tls.ca == "" || c.pingsOnStreams {
+		return nil
+	}
+	pinger, err := c.newTLSStreamPinger()
+	if err != nil {
+		return err
+	}
+	defer pinger.Shutdown()
+	conn, err := pinger.open(ctx, memberlist.Address{Addr: to.String()})
+	if err != nil {
+		return err
+	}
+	_ = conn.Close()
+	return nil
+}
+
 // tlsStreamPinger sends each ping on a stream of a TLSTransport, like a TCP fallback ping (W59).
 type tlsStreamPinger struct {
 	*command
@@ -51,7 +74,7 @@ type tlsStreamPinger struct {
 }
 
 // newTLSStreamPinger returns a pinger that does not claim a name, like a request for a member list.
-func (c *command) newTLSStreamPinger() (pinger, error) {
+func (c *command) newTLSStreamPinger() (*tlsStreamPinger, error) {
 	secure, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
@@ -63,7 +86,7 @@ func (c *command) newTLSStreamPinger() (pinger, error) {
 	if err != nil {
 		return nil, err
 	}
-	return tlsStreamPinger{c, streams}, nil
+	return &tlsStreamPinger{c, streams}, nil
 }
 
 // PingContext returns the time from sending a ping on an open stream until the ack arrives.

@@ -265,6 +265,33 @@ func TestCommandsSuggestAnyName(t *testing.T) {
 	}
 }
 
+// The first command lacks the flag for the nodes' way of verifying peers, and the second follows
+// its advice.
+func TestMissingTLSFlagLeavesNoRejectionInJournals(t *testing.T) {
+	t.Parallel()
+	withDNSName := bySPIFFEID
+	withDNSName.cert = func(name string) *x509.Certificate {
+		cert := certWithID(name)
+		cert.DNSNames = []string{"kv.example.org"}
+		return cert
+	}
+	withDNSName.toolCert = withDNSName.cert("admin")
+	for command, v := range map[string]verification{"ping": verifications()["shared name that the tool lacks"], "doctor": withDNSName} {
+		t.Run(command, func(t *testing.T) {
+			t.Parallel()
+			ca := newTestCA(t)
+			a, _ := v.startNode(ca, "a", 0)
+			args := append([]string{addrOf(a)}, ca.flags(v.toolCert)...)
+			out, status := runIn(t, hostEnvironment(), append([]string{command}, args...)...)
+			require.Equal(t, exitProblem, status, out)
+			require.Contains(t, out, v.flags[0])
+
+			out, status = runIn(t, hostEnvironment(), slices.Concat([]string{"doctor"}, args, v.flags)...)
+			require.Equal(t, exitOK, status, out)
+		})
+	}
+}
+
 func TestAnyNameKeepsOtherChecks(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t)
