@@ -221,6 +221,10 @@ var fileSpecs = []fileSpec{
 		},
 		context: []string{"Relative CPU time of this library"},
 	}}},
+	{"uptime.txt", "Simulated", []tableSpec{{
+		labels:  []string{"Metric"},
+		context: []string{"First day", "Early plateau", "Late plateau", "Last day"},
+	}}},
 	{"hostile.txt", "Simulated", []tableSpec{{
 		labels: []string{"Input"},
 		metric: "Metric",
