@@ -100,11 +100,11 @@ func TestContextCauseIsWrappedInErrors(t *testing.T) {
 }
 
 // The cause of a context can be any error of the application, such as the end of one of its own
-// streams. A push/pull must not report that as the behavior of its peer.
+// streams. A call must not report that as the behavior of its peer.
 func TestContextCauseIsNotTakenForEndOfStream(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m := c.addNode("n1")
+		m := c.addNode("n1", noPeriodicTasks)
 		silent, slow := c.addFakePeer("silent", nil), c.addFakePeer("slow", nil)
 		silent.serveStreams(func(net.Conn) { <-t.Context().Done() })
 		slow.serveStreams(func(conn net.Conn) {
@@ -112,23 +112,36 @@ func TestContextCauseIsNotTakenForEndOfStream(t *testing.T) {
 			_, _ = conn.Write(response[:len(response)/2])
 			<-t.Context().Done()
 		})
-		for _, peer := range []*fakePeer{silent, slow} {
+		silent.announceTo(m)
+		join := func(peer *fakePeer) func(context.Context) error {
+			return func(ctx context.Context) error {
+				_, err := m.JoinContext(ctx, []string{peer.transport.addr.String()})
+				return err
+			}
+		}
+		for name, call := range map[string]func(context.Context) error{
+			"before the response": join(silent),
+			"within the response": join(slow),
+			"SendReliable": func(ctx context.Context) error {
+				return m.SendReliableContext(ctx, &Node{Name: "silent"}, []byte("message"))
+			},
+		} {
 			for _, end := range []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, syscall.ECONNRESET} {
 				cause := fmt.Errorf("reading the settings: %w", end)
-				join := func(ctx context.Context) {
-					_, err := m.JoinContext(ctx, []string{peer.transport.addr.String()})
-					require.ErrorIs(t, err, ctx.Err())
-					require.ErrorIs(t, err, cause)
-					require.NotErrorIs(t, err, ErrLabelMismatch)
-					require.NotErrorIs(t, err, ErrMalformed)
-					require.False(t, isUnreachable(err), err)
-					require.NotContains(t, err.Error(), "the peer closed")
+				check := func(ctx context.Context) {
+					err := call(ctx)
+					require.ErrorIs(t, err, ctx.Err(), name)
+					require.ErrorIs(t, err, cause, name)
+					require.NotErrorIs(t, err, ErrLabelMismatch, name)
+					require.NotErrorIs(t, err, ErrMalformed, name)
+					require.False(t, isUnreachable(err), "%s: %v", name, err)
+					require.NotContains(t, err.Error(), "the peer closed", name)
 				}
 				canceled, cancel := context.WithCancelCause(t.Context())
 				time.AfterFunc(time.Second, func() { cancel(cause) })
-				join(canceled)
+				check(canceled)
 				limited, release := context.WithTimeoutCause(t.Context(), time.Second, cause)
-				join(limited)
+				check(limited)
 				release()
 			}
 		}

@@ -6,6 +6,7 @@ package memberlist
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -159,6 +160,9 @@ var errResetEarly = errors.New("the connection was reset before an answer")
 // or a read, so the error of the last write is checked as well.
 func (s *streamCodec) awaitResponse(addr string) error {
 	_, err := s.Peek(1)
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return err // it can wrap the context's cause, such as the reset of another stream
+	}
 	if closedByPeer(err) && (isConnReset(err) || isConnReset(s.writeErr)) {
 		return &UnreachableError{Addr: addr, Err: fmt.Errorf("%w: %w", errResetEarly, cmp.Or(s.writeErr, err))}
 	}
