@@ -45,18 +45,23 @@ func isSharedWithWeb(protocol string, configured []string) bool {
 	return slices.Contains(configured, protocol) && slices.ContainsFunc(configured, isWebProtocol)
 }
 
-// acceptedProtocols returns the list for a node's incoming connections, in order of preference. It
-// has each of nodeProtocols for both versions of the hello.
-func acceptedProtocols(configured []string) (accepted []string) {
-	for _, protocol := range nodeProtocols(configured) {
-		accepted = append(accepted, protocol+helloV2Suffix, protocol)
+// withBothHellos returns each protocol's names for both versions of the hello, in order of preference.
+func withBothHellos(protocols []string) (names []string) {
+	for _, protocol := range protocols {
+		names = append(names, protocol+helloV2Suffix, protocol)
 	}
-	return accepted
+	return names
 }
 
-// offeredProtocols returns the list for a node's outgoing connections.
+// acceptedProtocols returns the list for a node's incoming connections.
+func acceptedProtocols(configured []string) []string {
+	return withBothHellos(nodeProtocols(configured))
+}
+
+// offeredProtocols returns the list for a node's outgoing connections. It keeps the application's
+// own names, by which GetConfigForClient or a proxy may recognize a node.
 func offeredProtocols(configured []string) []string {
-	return slices.DeleteFunc(acceptedProtocols(configured), func(p string) bool { return isSharedWithWeb(p, configured) })
+	return slices.DeleteFunc(acceptedProtocols(configured), isWebProtocol)
 }
 
 // peekProtocols returns the list for Peek. It avoids helloV2Suffix where it can, because that is
@@ -64,9 +69,11 @@ func offeredProtocols(configured []string) []string {
 func peekProtocols(configured []string) (offered []string) {
 	for _, protocol := range nodeProtocols(configured) {
 		if isSharedWithWeb(protocol, configured) {
-			protocol += helloV2Suffix
+			offered = append(offered, protocol+helloV2Suffix)
 		}
-		offered = append(offered, protocol)
+		if !isWebProtocol(protocol) {
+			offered = append(offered, protocol)
+		}
 	}
 	return offered
 }

@@ -175,3 +175,42 @@ func TestTLSConfigSharedWithWebServerSurvivesRenewal(t *testing.T) {
 		}
 	})
 }
+
+// selectByProtocol gives a node the custom protocols, and every client that does not offer the first
+// of them a configuration for the web.
+func selectByProtocol(webConfig func(own *tls.Config) *tls.Config, protocols ...string) func(*TLSTransportConfig) {
+	return func(c *TLSTransportConfig) {
+		c.TLS.NextProtos = protocols
+		web := webConfig(c.TLS)
+		web.NextProtos = []string{"h2", "http/1.1"}
+		c.TLS.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if slices.Contains(hello.SupportedProtos, protocols[0]) {
+				return nil, nil
+			}
+			return web, nil
+		}
+	}
+}
+
+// An application serves gossip and HTTPS from one configuration, with certificates from different CAs.
+func TestTLSConfigIsSelectedByCustomProtocol(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		fromOtherCA := func(*tls.Config) *tls.Config { return newTestCA(t).config("www", loopbackHost) }
+		option := selectByProtocol(fromOtherCA, "gossip", "h2", "http/1.1")
+		a, b := n.open("a", option), n.open("b", option)
+		seed := n.startNode(a)
+		joinNode(t, n.startNode(b), seed)
+		require.NoError(t, n.peekAs(b, a.addr()))
+	})
+}
+
+func TestTLSCustomProtocolSeparatesDespiteConfigForWebClients(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		a := n.open("a", selectByProtocol((*tls.Config).Clone, "gossip"))
+		n.startNode(a)
+		_, err := n.startNode(n.open("stranger")).Join([]string{a.addr()})
+		require.ErrorIs(t, err, errNotANode)
+	})
+}
