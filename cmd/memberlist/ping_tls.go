@@ -14,6 +14,7 @@ import (
 	"crypto/x509"
 	"io"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/memberlist/memberlist"
@@ -60,10 +61,12 @@ func (c *command) verifyUnnamedNode(ctx context.Context, name string, to net.Add
 	}
 	defer pinger.Shutdown()
 	conn, err := pinger.open(ctx, memberlist.Address{Addr: to.String()})
-	if err != nil {
+	switch {
+	case err == nil:
+		_ = conn.Close()
+	case !strings.Contains(err.Error(), "refuses this node"): // a VerifyPeer may insist on a name
 		return err
 	}
-	_ = conn.Close()
 	return nil
 }
 

@@ -292,6 +292,17 @@ func TestMissingTLSFlagLeavesNoRejectionInJournals(t *testing.T) {
 	}
 }
 
+func TestPingReachesNodeThatRejectsAnonymousPeers(t *testing.T) {
+	t.Parallel()
+	ca := newTestCA(t)
+	v := verification{cert: certWithName, verifyPeer: func(node string, state tls.ConnectionState) error {
+		return state.PeerCertificates[0].VerifyHostname(node)
+	}}
+	a, _ := v.startNode(ca, "a", 0)
+	out, status := runIn(t, hostEnvironment(), append([]string{"ping", addrOf(a)}, ca.flags(certWithName("admin"))...)...)
+	require.Equal(t, exitOK, status, out)
+}
+
 func TestAnyNameKeepsOtherChecks(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t)
