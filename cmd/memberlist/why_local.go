@@ -70,7 +70,7 @@ func (ev *evidence) isStranded(m *observer) bool {
 	switch m.result {
 	case queryShadowed: // a member whose certificate has a wrong name looks like another node
 		return m.handshake == handshakeNoFault || !ev.stayedAlive(m.name)
-	case queryRefused, queryUnreachable, queryReplaced:
+	case queryRefused, queryUnreachable, queryReplaced, queryOutOfReach:
 		return !ev.stayedAlive(m.name)
 	}
 	return false

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -41,6 +42,9 @@ const (
 		"If they do, check the nodes' logs for errors in sending, the addresses that they advertise, and the path's MTU. " + lossAdvice
 	tcpAdvice = "Check that the firewalls along the path allow TCP on the memberlist port. If they do, read the error in the " +
 		"logs of the connecting nodes, and look for a lack of file descriptors or an MTU black hole. " + lossAdvice
+	eitherSideAdvice = "One journal does not show whether the network failed, or the other members were down or stalled. " +
+		"Forward the port of another member, and run this command there."
+	eitherEnd  = "The fault may be at either end. "
 	lossAdvice = "Otherwise suspect packet loss or an overloaded host."
 )
 
@@ -181,6 +185,18 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindUnknown, variantFalsePositive}: {
 		"WHO declared PEERS dead, but the rest of the cluster did not",
 		networkAdvice},
+	{kindUnknown, variantOutOfReach}: {
+		"As seen from PEERS, WHO stopped responding",
+		"In one journal, a crash, a stall and a network fault on either side can look the same. " +
+			"If {it is|one of them is} running, forward its port and run this command there. Otherwise check {its log|their logs}."},
+	{kindUnknown, variantWitnessNoAcks}:  {"WHO received no acks for LASTED", eitherSideAdvice},
+	{kindUnknown, variantWitnessAccused}: {"WHO lost contact with other members", eitherSideAdvice},
+
+	{kindUDPBlocked, variantWitnessLinks}: {"Probes from WHO to PEERS succeeded over TCP but not over UDP", eitherEnd + udpAdvice},
+	{kindTCPBlocked, variantWitnessLinks}: {"TCP connections from WHO to PEERS failed, although probes kept succeeding", eitherEnd + tcpAdvice},
+	{kindLoss, variantWitnessLinks}: {
+		"Packets that WHO exchanged with PEERS were lost or delayed",
+		eitherEnd + "Check the hosts for a high load, and the paths between them for packet loss."},
 }
 
 var inflection = regexp.MustCompile(`\{([^|}]*)\|([^}]*)\}`)
@@ -266,8 +282,11 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 		"ADDRS", ev.addrsText(nodes))
 	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
 	summary := fill(words.summary)
+	if slices.Contains([]causeVariant{variantWitnessNoAcks, variantWitnessAccused, variantWitnessLinks}, first.variant) {
+		maps.Copy(names, peers) // they may be the ones that failed
+	}
 	return incident{
-		Kind: string(first.kind), Nodes: nodes, From: now.Add(first.from).UTC(), To: now.Add(max(to, first.from)).UTC(), Open: open,
+		Kind: string(first.kind), Nodes: sortedKeys(names), From: now.Add(first.from).UTC(), To: now.Add(max(to, first.from)).UTC(), Open: open,
 		Text:   strings.Join(append([]string{summary}, ev.timeline(group, fill, now)...), ". ") + ".",
 		Advice: fill(words.advice), summary: summary,
 	}

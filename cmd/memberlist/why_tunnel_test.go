@@ -1,0 +1,87 @@
+package main
+
+// This file tests the why command on a host that reaches only one node, through a forwarded port.
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// whyThroughTunnel returns the command's output for a port that is forwarded to a node.
+func (c *faultyCluster) whyThroughTunnel(node int, args ...string) string {
+	env := environment{random: rand.New(rand.NewPCG(1, 2)), dial: func(ctx context.Context, addr string) (net.Conn, error) {
+		if addr != "127.0.0.1:7946" {
+			return c.dial(ctx, externalHost, "") // times out
+		}
+		return c.dial(ctx, externalHost, c.addrs[node])
+	}}
+	out, status := runIn(c.t, env, append([]string{"why", "127.0.0.1"}, args...)...)
+	require.Equal(c.t, exitOK, status, out)
+	return out
+}
+
+func TestWhyThroughTunnel(t *testing.T) {
+	const lost, noAcks = "As seen from n0[23], n00 .*stopped responding", "received no acks .* declared n0. and n0. dead"
+	for name, test := range map[string]struct {
+		size, numVictims, witness int
+		fault                     clusterFault
+		during, after             string
+	}{
+		"crash":            {3, 1, 2, exits(false, 0), "n00 is dead.*probably exited", "probably restarted"},
+		"leave":            {3, 1, 2, exits(true, 0), "n00 left", "n00 left"},
+		"move":             {3, 1, 2, exits(false, 1), lost, "n00 moved"},
+		"hang":             {3, 1, 2, hangs, lost, lost},
+		"partition":        {4, 2, 3, partitions, lost, lost},
+		"all others hang":  {3, 2, 2, hangs, noAcks, noAcks},
+		"isolated witness": {3, 1, 0, isolates, noAcks, noAcks},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newFaultyCluster(t, test.size)
+				check := func(want string) {
+					time.Sleep(time.Minute)
+					out := c.whyThroughTunnel(test.witness, "n00")
+					require.Contains(t, out, "Queried only "+faultyName(test.witness))
+					require.Regexp(t, want, out)
+					require.NotRegexp(t, "did not respond|unreachable|isolated|partitioned", out)
+				}
+				check("no incident")
+				end := test.fault(c, test.numVictims)
+				check(test.during)
+				end()
+				check(test.after)
+			})
+		})
+	}
+}
+
+func TestWhyThroughTunnelFindsQuickRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newSavingCluster(t, 3, 1)
+		end := exits(false, 0)(c, 1)
+		time.Sleep(4 * time.Second)
+		end()
+		require.Contains(t, c.whyThroughTunnel(2), "probably restarted. It was back before being declared dead")
+		require.Contains(t, c.whyThroughTunnel(0, "-json"), "only on the journal of n00")
+	})
+}
+
+// In a full journal, the first join may be a peer's.
+func TestJournalOwner(t *testing.T) {
+	o := &observer{}
+	for node := range 300 {
+		o.entries = append(o.entries, journalEntry{about: faultyName(node), from: memberlist.StateDead, to: memberlist.StateAlive})
+	}
+	require.Equal(t, "n00", (&observer{entries: o.entries[:3]}).journalOwner())
+	require.Empty(t, o.journalOwner())
+	o.entries = append(o.entries, journalEntry{about: "n01", source: "n07", reason: memberlist.ReasonSilent})
+	require.Equal(t, "n07", o.journalOwner())
+}
