@@ -145,6 +145,17 @@ func TestWhyReportsNodeThatRejectsItself(t *testing.T) {
 	}
 }
 
+func TestWhyCountsSingleRejectionInWords(t *testing.T) {
+	for times, want := range map[int]string{1: "at least once,", 2: "at least 2 times,"} {
+		s := newScenario("a", "x")
+		s.rejects("a", "a", "x", 0, 10)
+		s["a"].entries[0].times = times
+		found := s.explain()
+		require.Len(t, found, 1)
+		require.Contains(t, found[0].Text, want)
+	}
+}
+
 func TestCertificateRejectionsExplainOutages(t *testing.T) {
 	revoke := func(s scenario, until float64) {
 		for _, peer := range []string{"a", "b"} {

@@ -355,7 +355,9 @@ func (h *history) clock(at time.Duration) string { return h.now.Add(at).UTC().Fo
 // survivalText describes trouble during which the members were not declared dead.
 func (h *history) survivalText() string {
 	switch {
-	case h.times > 0:
+	case h.times == 1:
+		return "This happened at least once, most recently at " + h.clock(h.lastSeenAt)
+	case h.times > 1:
 		return fmt.Sprintf("This happened at least %d times, most recently at %s", h.times, h.clock(h.lastSeenAt))
 	case len(h.first.peers) > 0 && h.first.variant != variantFalsePositive:
 		return "During that time {it|they} declared PEERS dead"
