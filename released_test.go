@@ -82,7 +82,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "b2a910c3/status-fields", found)
+		requireReleased(t, "0939328d/status-fields", found)
 	})
 }
 
@@ -102,7 +102,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "b2a910c3/metrics", found)
+		requireReleased(t, "0939328d/metrics", found)
 	})
 }
 
@@ -121,7 +121,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "b2a910c3/log-lines", found)
+	requireReleased(t, "0939328d/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
