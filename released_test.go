@@ -184,16 +184,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				// The restart is later than the time at which the file was written.
 				restartAt := time.Date(2027, 1, 2, 4, 0, 0, 0, time.UTC)
-				time.Sleep(time.Until(restartAt))
-				c := newTestCluster(t)
-				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })
-				time.Sleep(time.Second)
-				client := c.network.NewTransport("client")
-				defer client.Shutdown()
-				journal, err := PeekJournal(t.Context(), m.LocalNode().Address(), PeekOptions{
-					Dial: func(_ context.Context, addr string) (net.Conn, error) { return client.DialTimeout(addr, time.Second) },
-				})
-				require.NoError(t, err)
+				journal := journalAfterRestart(t, name, path, restartAt)
 				require.NotEmpty(t, journal.Notes)
 				first := journal.Notes[0].Time
 				got := fmt.Sprintln("first entry", first.UTC().Format("2006-01-02 15:04"))
@@ -208,6 +199,42 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The sample has a week of hourly restarts in a cluster of six, which have filled the journal.
+func TestReleasedFullJournalOpensWhole(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "peers")
+	copyReleased(t, "b2a910c3/full.journal", path+".journal")
+	inBubble(t, func(t *testing.T) {
+		restartAt := time.Date(2000, 1, 8, 0, 2, 0, 0, time.UTC) // just after the file was written
+		var numSaved, numDeaths int
+		for _, n := range journalAfterRestart(t, "n05", path, restartAt).Notes {
+			if n.Time.Before(restartAt) {
+				numSaved++
+			}
+			if n.To == StateDead {
+				numDeaths++
+			}
+		}
+		require.Equal(t, 168, numDeaths)
+		require.GreaterOrEqual(t, numSaved, 721-1, "the node's own join may evict one entry")
+	})
+}
+
+// journalAfterRestart starts a node with a peers file at the given time, and returns its journal.
+func journalAfterRestart(t *testing.T, name, path string, restartAt time.Time) *Journal {
+	t.Helper()
+	time.Sleep(time.Until(restartAt))
+	c := newTestCluster(t)
+	m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })
+	time.Sleep(time.Second)
+	client := c.network.NewTransport("client")
+	defer client.Shutdown()
+	journal, err := PeekJournal(t.Context(), m.LocalNode().Address(), PeekOptions{
+		Dial: func(_ context.Context, addr string) (net.Conn, error) { return client.DialTimeout(addr, time.Second) },
+	})
+	require.NoError(t, err)
+	return journal
 }
 
 // dialRecordingTransport records each address that is dialed, with the node name that it was dialed
