@@ -5,6 +5,7 @@ package memberlist
 
 import (
 	"bytes"
+	"crypto/fips140"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/asn1"
@@ -357,6 +358,10 @@ func checkSelfSignature(cert *x509.Certificate) error {
 	signedByOtherKey := len(signer) > 0 && !bytes.Equal(signer, cert.SubjectKeyId)
 	if !cert.IsCA || !bytes.Equal(cert.RawIssuer, cert.RawSubject) || signedByOtherKey {
 		return nil
+	}
+	withSHA1 := []x509.SignatureAlgorithm{x509.SHA1WithRSA, x509.DSAWithSHA1, x509.ECDSAWithSHA1}
+	if fips140.Enabled() && slices.Contains(withSHA1, cert.SignatureAlgorithm) {
+		return nil // computing SHA-1 panics with GODEBUG=fips140=only
 	}
 	err := cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature)
 	// Other errors are ignored, because the algorithm may be too old to be verified.

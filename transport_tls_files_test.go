@@ -4,6 +4,7 @@ package memberlist
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -12,6 +13,7 @@ import (
 	"log"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -660,4 +662,28 @@ func TestTLSFilesDoNotEnableSessionTickets(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, setup.server.SessionTicketsDisabled)
 	require.Nil(t, setup.clientConfig("b", "").ClientSessionCache)
+}
+
+// A root that has signed itself with SHA-1 loads in a program that may not compute SHA-1. The test
+// runs itself again in that mode.
+func TestTLSFilesLoadSHA1RootInFIPS140OnlyMode(t *testing.T) {
+	t.Parallel()
+	if caFile := os.Getenv("SHA1_ROOT_FILE"); caFile != "" {
+		_, err := TLSFiles("", "", caFile)
+		require.NoError(t, err)
+		return
+	}
+	ca := newTestCA(t)
+	ca.cert.SignatureAlgorithm = x509.ECDSAWithSHA1
+	der, err := x509.CreateCertificate(rand.Reader, ca.cert, ca.cert, ca.key.Public(), ca.key)
+	require.NoError(t, err)
+	caFile := filepath.Join(t.TempDir(), "ca.pem")
+	require.NoError(t, os.WriteFile(caFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
+
+	program, err := os.Executable()
+	require.NoError(t, err)
+	cmd := exec.Command(program, "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), "GODEBUG=fips140=only", "SHA1_ROOT_FILE="+caFile)
+	output, err := cmd.CombinedOutput()
+	require.NoError(t, err, string(output))
 }
