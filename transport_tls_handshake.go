@@ -92,8 +92,11 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 		}
 		err = c.setup.verifyClaimedName(reply.node, state)
 		t.rejections.recordNamed(reply.node, err) // the peer does not learn of a rejection this late
-		return err
+		if err != nil {
+			return err
+		}
 	}
+	c.setup.noteAccepted(cmp.Or(to, reply.node), c.ConnectionState())
 	return nil
 }
 
