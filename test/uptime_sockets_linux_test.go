@@ -27,8 +27,9 @@ const (
 	maxExtraGoroutines = 4 // goroutines that the resident starts on first use
 
 	// maxHeapPerVisit is the number of bytes by which a visit after the first round may grow the
-	// heap. It allows for noise, and for caches that have not reached their size limit yet.
-	maxHeapPerVisit = 100
+	// heap. It allows for what grows in steps with the peak load and never shrinks: the runtime's
+	// records of goroutines, and the capacity of maps and queues.
+	maxHeapPerVisit = 200
 )
 
 // The test is not parallel, because it measures the whole process.
