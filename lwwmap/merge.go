@@ -16,7 +16,7 @@ func (m *Map[V]) Receive(msg []byte) (key string, isNew bool) {
 	if err != nil {
 		return "", false
 	}
-	applied := m.applyRemote([]entry{e}, e.time)
+	applied := m.applyRemote([]entry{e}, e.time, false)
 	if len(applied) == 0 {
 		return e.key, false
 	}
@@ -35,6 +35,9 @@ const maxSpread = 256
 // Merge applies the result of another node's State. It rebroadcasts the changes that were new,
 // provided that there are at most 256 and this map was not empty. Merge ignores input that is not
 // the state of a Map.
+//
+// A new map takes the whole state of a map with the same MaxBytes, even if deletions have made that
+// state exceed the limit.
 func (m *Map[V]) Merge(state []byte) {
 	last, entries, err := decodeState(state)
 	if err != nil {
@@ -56,9 +59,10 @@ const mergeBatchSize = 1024
 // applyState applies the entries of a state in batches, and returns the entries that were new. If
 // there are too many to rebroadcast, the result is incomplete.
 func (m *Map[V]) applyState(entries iter.Seq[entry], last int64) (applied []*entry) {
+	isLoading := m.isNew() && m.canHold(entries)
 	var batch []entry
 	flush := func() {
-		if fresh := m.applyRemote(batch, last); len(applied) <= maxSpread {
+		if fresh := m.applyRemote(batch, last, isLoading); len(applied) <= maxSpread {
 			applied = append(applied, fresh...)
 		}
 		batch = batch[:0]
@@ -70,6 +74,15 @@ func (m *Map[V]) applyState(entries iter.Seq[entry], last int64) (applied []*ent
 	}
 	flush()
 	return applied
+}
+
+// canHold reports whether an empty map has space for all entries, if it uses its reserve.
+func (m *Map[V]) canHold(entries iter.Seq[entry]) bool {
+	size := 0
+	for e := range entries {
+		size += e.size()
+	}
+	return size-m.reserve() <= m.options.MaxBytes
 }
 
 // rebroadcast sends entries to all nodes, skipping any that have been replaced in the meantime.
@@ -91,8 +104,8 @@ func (m *Map[V]) isNew() bool {
 }
 
 // applyRemote applies entries from another node, whose clock's latest timestamp is last. For each
-// entry that was new, it returns the entry that the map now holds.
-func (m *Map[V]) applyRemote(entries []entry, last int64) (applied []*entry) {
+// entry that was new, it returns the entry that the map now holds. See fits for isLoading.
+func (m *Map[V]) applyRemote(entries []entry, last int64, isLoading bool) (applied []*entry) {
 	accepted, rejected := m.splitDecodable(m.filterNewer(entries))
 	if len(rejected) > 0 {
 		m.warnSkipped("an entry")
@@ -103,7 +116,7 @@ func (m *Map[V]) applyRemote(entries []entry, last int64) (applied []*entry) {
 	}
 	m.mu.observe(last)
 	for _, e := range accepted {
-		if e = m.merge(e); e != nil {
+		if e = m.merge(e, isLoading); e != nil {
 			applied = append(applied, e)
 		}
 	}
@@ -181,7 +194,7 @@ func (m *Map[V]) splitDecodable(entries []*entry) (good, others []*entry) {
 
 // merge applies one entry from another node, and may retain it. It returns the entry that the map
 // now holds, or nil if nothing changed. The caller must hold the lock.
-func (m *Map[V]) merge(e *entry) *entry {
+func (m *Map[V]) merge(e *entry, isLoading bool) *entry {
 	m.mu.observe(e.time)
 	if e.deleted { // even if the tombstone is not stored below
 		m.mu.rejected.resolve(e)
@@ -203,7 +216,7 @@ func (m *Map[V]) merge(e *entry) *entry {
 		if t, err := m.mu.next(e.time); err == nil {
 			again.time, e = t, &again
 		}
-	case !m.fits(e):
+	case !m.fits(e, isLoading):
 		m.mu.rejected.add(e)
 		m.mu.full = true
 		return nil
