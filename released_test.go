@@ -168,6 +168,50 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 	}
 }
 
+// fullPeersFile returns a peers file of format 1 with the most entries that a node writes, and their
+// names by address. The first entry is the writer, and every fourth peer was lost an hour ago.
+func fullPeersFile(nameLen int) (text string, names map[string]string) {
+	const releasedMaxPeers = 1024
+	lines := []string{"memberlist peers 1"}
+	names = make(map[string]string)
+	for i := range 1 + releasedMaxPeers {
+		addr := fmt.Sprintf("10.0.%d.%d:7946", i/200, 1+i%200)
+		names[addr] = fmt.Sprintf("%0*d", nameLen, i)
+		state := "member"
+		if i%4 == 3 {
+			state = "lost " + time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)
+		}
+		lines = append(lines, fmt.Sprintf("%s %s %q", addr, state, names[addr]))
+	}
+	return strings.Join(lines, "\n") + "\n", names
+}
+
+// A node dials every peer in a full file, also after it has rewritten that file.
+func TestReleasedFullPeersFileOpensWhole(t *testing.T) {
+	t.Parallel()
+	for _, nameLen := range []int{8, maxNameLen} {
+		path := filepath.Join(t.TempDir(), "peers")
+		runBubble(t, func(t *testing.T) {
+			text, want := fullPeersFile(nameLen)
+			require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+			for range 2 {
+				peers := new(dialRecordingTransport)
+				m := newTestCluster(t).addNode("reader", func(cfg *Config) {
+					peers.MockTransport = cfg.Transport.(*MockTransport)
+					cfg.Transport = peers
+					cfg.PeersFile = path
+				})
+				waitUntil(t, time.Hour, "all peers to be dialed", func() bool {
+					peers.mu.Lock()
+					defer peers.mu.Unlock()
+					return maps.Equal(want, peers.dialed)
+				})
+				require.NoError(t, m.Shutdown())
+			}
+		})
+	}
+}
+
 // A node loads the same entries from a journal file as the released version that wrote it. The
 // test compares entries, because an unreadable journal loads as an empty one.
 func TestReleasedJournalFileIsRead(t *testing.T) {
