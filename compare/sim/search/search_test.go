@@ -177,7 +177,7 @@ func readDoc(t *testing.T, name string) string {
 
 func TestEveryGuaranteeHasChecks(t *testing.T) {
 	var stated, checked []string
-	heading := regexp.MustCompile(`(?m)^(\d+)\. <a id="[a-z-]+"></a>\*\*(.*?)\.\*\*`)
+	heading := regexp.MustCompile(`(?m)^### (\d+)\. (.*)$`)
 	for _, match := range heading.FindAllStringSubmatch(readDoc(t, "guarantees.md"), -1) {
 		stated = append(stated, match[1]+" "+strings.ReplaceAll(match[2], "`", ""))
 	}
