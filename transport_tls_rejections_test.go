@@ -74,6 +74,34 @@ func TestTLSRejectionOfRevokedMemberIsReportedUntilItEnds(t *testing.T) {
 	})
 }
 
+// docs/tls.md tells a VerifyPeer how to reject the valid certificate of another member.
+func TestTLSRejectionOfOtherMemberIsIgnoredWithHostnameError(t *testing.T) {
+	for name, test := range map[string]struct {
+		reject     func(x509.HostnameError) error
+		isReported bool
+	}{
+		"own error": {reject: func(x509.HostnameError) error { return errors.New("other member") }, isReported: true},
+		"pointer":   {reject: func(err x509.HostnameError) error { return &err }, isReported: true},
+		"value":     {reject: func(err x509.HostnameError) error { return err }},
+		"wrapped":   {reject: func(err x509.HostnameError) error { return fmt.Errorf("other member: %w", err) }},
+	} {
+		runBubble(t, func(t *testing.T) {
+			nodes := newTLSNet(t).startCluster([]string{"a", "b", "c"}, func(c *TLSTransportConfig) {
+				c.VerifyPeer = func(node string, state tls.ConnectionState) error {
+					if cert := state.PeerCertificates[0]; node != "" && node != cert.Subject.CommonName {
+						return test.reject(x509.HostnameError{Certificate: cert, Host: node})
+					}
+					return nil
+				}
+			})
+			_, err := nodes[0].Join([]string{"b/" + nodes[2].LocalNode().Address()})
+			require.Error(t, err, name)
+			verdict := verdictOf(t, nodes[0].StatusHandler(StatusOptions{}))
+			require.Equal(t, test.isReported, verdict.Text == "Certificate is rejected", "%s: %+v", name, verdict)
+		})
+	}
+}
+
 func TestTLSRejectionOfMemberWithOtherCAIsReported(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		r := newRevokingCluster(newTLSNet(t))
