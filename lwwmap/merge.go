@@ -36,8 +36,8 @@ const maxSpread = 256
 // provided that there are at most 256 and this map was not empty. Merge ignores input that is not
 // the state of a Map.
 //
-// A new map takes the whole state of a map with the same MaxBytes, even if deletions have made that
-// state exceed the limit.
+// Deletions can make a state exceed MaxBytes by an eighth. Only a map that is still empty takes such
+// a state whole, so load a saved state before any other change.
 func (m *Map[V]) Merge(state []byte) {
 	last, entries, err := decodeState(state)
 	if err != nil {
