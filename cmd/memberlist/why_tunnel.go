@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"time"
 
@@ -15,10 +16,20 @@ import (
 )
 
 // isOutsideNetwork reports whether the list came from an address that no node advertises, and no
-// member has responded at the address that it does advertise.
+// member has responded at the address that it does advertise. If a live member is on another host,
+// local addresses do not count, because a forwarded port may be what responds there.
 func (s *survey) isOutsideNetwork(list *memberList) bool {
-	hasResponded := func(o *observer) bool { return o.result == queryOK || o.handshake != handshakeNoFault }
-	return s.numMembers > 0 && !list.hasNodeAt(s.sameNode.reached(list.Addr)) && !slices.ContainsFunc(s.observers, hasResponded)
+	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
+	hasLiveRemote := slices.ContainsFunc(list.Nodes, func(n memberlist.NodeState) bool {
+		return n.State == memberlist.StateAlive && !isLocalAddr(n.Address()) && !isAddrIn(n.Address(), own)
+	})
+	counts := func(addr string) bool { return !hasLiveRemote || !isLocalAddr(addr) }
+	hasResponded := func(o *observer) bool {
+		return counts(o.addr) && (o.result == queryOK || o.handshake != handshakeNoFault)
+	}
+	given := s.sameNode.reached(list.Addr)
+	isGivenAdvertised := counts(given) && list.hasNodeAt(given)
+	return s.numMembers > 0 && !isGivenAdvertised && !slices.ContainsFunc(s.observers, hasResponded)
 }
 
 // hasNodeAt reports whether a node in the list advertises addr.

@@ -74,6 +74,29 @@ func TestWhyThroughTunnelFindsQuickRestart(t *testing.T) {
 	})
 }
 
+// The address that x advertises leads to the forwarded port, and so to another node.
+func TestWhyThroughTunnelAtLoopbackAddressOfMember(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a := n.startRoutableCluster("a", "b")
+		forwarded := withPortOf("127.0.0.1", a)
+		join(t, n.startNode("x", advertising(forwarded)), a)
+		time.Sleep(time.Minute)
+		env, unresponsive := n.environment(), n.unresponsiveAddr()
+		dial := env.dial
+		env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			if addr != forwarded {
+				addr = unresponsive
+			}
+			return dial(ctx, addr)
+		}
+		out, status := runIn(t, env, "why", forwarded)
+		require.Equal(t, exitOK, status, out)
+		require.Contains(t, out, "Queried only a ")
+		require.Contains(t, out, "x advertises "+forwarded+", which other hosts cannot reach")
+		require.NotContains(t, out, "did not respond")
+	})
+}
+
 // In a full journal, the first join may be a peer's.
 func TestJournalOwner(t *testing.T) {
 	o := &observer{}
