@@ -5,6 +5,8 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -229,22 +231,28 @@ func (c *faultyCluster) create(node int, subnet byte) {
 	c.nodes[node] = m
 }
 
-// why runs the command's queries from a node's host, or from outside, and returns the incidents.
+// why runs the command on a node's host, or outside, and returns the incidents.
 func (c *faultyCluster) why(vantage int) ([]incident, error) {
-	s, err := c.survey(vantage)
-	return s.explain(), err
+	out, status := c.runWhy(vantage, "-json")
+	if status != exitOK {
+		return nil, errors.New(out)
+	}
+	var report struct{ Incidents []incident }
+	err := json.Unmarshal([]byte(out), &report)
+	return report.Incidents, err
 }
 
-// survey runs the command's queries from a node's host, or from outside.
-func (c *faultyCluster) survey(vantage int) (*survey, error) {
-	s := newTestSurvey()
-	s.dial = func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) }
-	s.refusalDelay = c.refusalDelay
-	s.timeout += c.refusalDelay
+// runWhy runs the command on a node's host, or outside, and lets it query every member.
+func (c *faultyCluster) runWhy(vantage int, flags ...string) (out string, status int) {
+	env := environment{
+		dial:         func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) },
+		refusalDelay: c.refusalDelay,
+		random:       rand.New(rand.NewPCG(1, 2)),
+	}
 	var addr string
 	c.change(func() { addr = c.addrs[(vantage+len(c.addrs))%len(c.addrs)] })
-	err := s.run(context.Background(), addr, nil, 0)
-	return s, err
+	timeout := time.Second + c.refusalDelay
+	return runIn(c.t, env, append([]string{"why", addr, "-sample", "0", "-timeout", timeout.String()}, flags...)...)
 }
 
 // A clusterFault begins a fault at the first numVictims nodes, and returns the function that ends
@@ -620,13 +628,10 @@ func TestWhyReportsItsOwnDialError(t *testing.T) {
 			}
 		})
 		time.Sleep(20 * time.Second)
-		s, err := c.survey(externalHost)
+		out, _ := c.runWhy(externalHost)
+		require.Contains(t, out, "n01 could not be reached from this host ("+errNoDescriptors.Error()+")")
+		found, err := c.why(externalHost)
 		require.NoError(t, err)
-		var out strings.Builder
-		s.out = &out
-		found := s.explain()
-		s.printHeader(found)
-		require.Contains(t, out.String(), "n01 could not be reached from this host ("+errNoDescriptors.Error()+")")
 		require.Equal(t, []string{"unknown"}, kindsOf(found))
 		require.Contains(t, found[0].Text, errNoDescriptors.Error())
 	})
