@@ -14,7 +14,9 @@ import (
 	"unicode"
 
 	"github.com/hashicorp/go-multierror"
+
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 func (c *command) agent(ctx context.Context, args []string) (int, error) {
@@ -44,7 +46,7 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	}
 	defer list.Shutdown()
 	at := list.LocalNode().Address()
-	c.report(map[string]any{"event": "listens", "name": *name, "addr": at}, "node %s is listening on %s", printable(*name), at)
+	c.report(map[string]any{"event": "listens", "name": *name, "addr": at}, "node %s is listening on %s", text.Printable(*name), at)
 	if *page != "" {
 		if err := c.serveStatus(list, *page); err != nil {
 			return 0, err
@@ -58,7 +60,7 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 		if list.NumMembers() == 1 {
 			did = "no other node was found at the -join addresses"
 		}
-		c.report(map[string]any{"event": "joined", "members": list.NumMembers()}, "%s, %s", did, count(list.NumMembers(), "member"))
+		c.report(map[string]any{"event": "joined", "members": list.NumMembers()}, "%s, %s", did, text.Count(list.NumMembers(), "member"))
 	}
 	<-ctx.Done()
 	if err := list.Leave(5 * time.Second); err != nil {
@@ -73,15 +75,15 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 func parseTargets(list string) (addrs []string, err error) {
 	const separators = ",;\r\n"
 	spaces := !strings.ContainsAny(strings.TrimSpace(list), separators)
-	for text := range strings.FieldsFuncSeq(list, func(r rune) bool { return strings.ContainsRune(separators, r) || spaces && unicode.IsSpace(r) }) {
-		if text = strings.TrimSpace(text); text == "" {
+	for arg := range strings.FieldsFuncSeq(list, func(r rune) bool { return strings.ContainsRune(separators, r) || spaces && unicode.IsSpace(r) }) {
+		if arg = strings.TrimSpace(arg); arg == "" {
 			continue
 		}
-		if _, _, isSRV := cutSRVPrefix(text); isSRV {
-			addrs = append(addrs, text) // the records supply the ports
+		if _, _, isSRV := cutSRVPrefix(arg); isSRV {
+			addrs = append(addrs, arg) // the records supply the ports
 			continue
 		}
-		name, addr, err := parseTarget(text)
+		name, addr, err := parseTarget(arg)
 		if err != nil {
 			return nil, err
 		}
@@ -130,8 +132,8 @@ func (c *command) serveStatus(list *memberlist.Memberlist, addr string) error {
 // report prints one line about an agent event, as text or as JSON.
 func (c *command) report(fields map[string]any, format string, args ...any) {
 	if c.json {
-		fields["version"] = jsonVersion
-		_ = c.printJSON(fields, "")
+		fields["version"] = text.JSONVersion
+		_ = text.WriteJSONLine(c.out, fields)
 		return
 	}
 	fmt.Fprintf(c.out, format+"\n", args...)

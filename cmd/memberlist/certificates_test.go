@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // revoker adds a list of revoked certificates to the function that TLSFiles returns.
@@ -141,7 +142,7 @@ func TestWhyReportsNodeThatRejectsItself(t *testing.T) {
 		}
 		found := s.explain()
 		require.Len(t, found, 1)
-		require.Contains(t, found[0].Text, "The certificate of x was rejected by "+joinNames(rejecters))
+		require.Contains(t, found[0].Text, "The certificate of x was rejected by "+text.JoinNames(rejecters))
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // maxClaimants limits the claimants that one command contacts.
@@ -67,7 +68,7 @@ func (c *command) printClaimants(claimants []claimant) {
 	}
 	fmt.Fprintln(c.out)
 	for _, other := range claimants {
-		fmt.Fprintf(c.out, "A second process has recently used the name %s, at %s.\n", printable(other.Name), other.Addr)
+		fmt.Fprintf(c.out, "A second process has recently used the name %s, at %s.\n", text.Printable(other.Name), other.Addr)
 	}
 	fmt.Fprintln(c.out, "To find out whether such a process is still running, run doctor.")
 }

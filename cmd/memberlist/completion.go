@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 func (c *command) completion(_ context.Context, args []string) (int, error) {
@@ -23,7 +25,7 @@ func (c *command) completion(_ context.Context, args []string) (int, error) {
 		script = "autoload -U +X compinit bashcompinit && compinit && bashcompinit\n" + script
 	}
 	if c.json {
-		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "script": script}, "")
+		return exitOK, text.WriteJSONLine(c.out, map[string]any{"version": text.JSONVersion, "script": script})
 	}
 	_, err = io.WriteString(c.out, script)
 	return exitOK, err

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // difference is a node on which member lists disagree.
@@ -76,12 +78,12 @@ func (c *command) diff(ctx context.Context, args []string) (int, error) {
 		status = exitProblem
 	}
 	if c.json {
-		return status, c.printJSON(map[string]any{"version": jsonVersion, "differences": found}, "  ")
+		return status, text.WriteJSON(c.out, map[string]any{"version": text.JSONVersion, "differences": found})
 	}
 	for _, d := range found {
-		fmt.Fprintln(c.out, printable(d.Name))
+		fmt.Fprintln(c.out, text.Printable(d.Name))
 		for _, e := range d.Lists {
-			fmt.Fprintf(c.out, "  %s: %s\n", printable(e.From), e.describe())
+			fmt.Fprintf(c.out, "  %s: %s\n", text.Printable(e.From), e.describe())
 		}
 	}
 	if len(found) == 0 && c.onTerminal() {

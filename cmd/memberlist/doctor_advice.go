@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 const (
@@ -62,7 +63,7 @@ func (p *checkedNode) adviceForFailedStream() string {
 	case isRefused(p.err):
 		return "Check its host's firewall for a rule that rejects TCP. If its port is forwarded, forward TCP as well as UDP."
 	}
-	return sentences(blockedPortAdvice("TCP"), delayHint(p.err))
+	return text.Sentences(blockedPortAdvice("TCP"), delayHint(p.err))
 }
 
 // adviceForUnresponsive returns the advice for a node that responds to neither pings nor streams.
@@ -71,20 +72,20 @@ func (p *checkedNode) adviceForUnresponsive(nodes []*checkedNode) (advice string
 	isMember := func(other *checkedNode) bool { return other.node.Name != "" }
 	switch {
 	case !isMember(p) && slices.ContainsFunc(nodes, isMember):
-		return sentences(p.adviceForAddress(), delayHint(p.err)), nil
+		return text.Sentences(p.adviceForAddress(), delayHint(p.err)), nil
 	case !isMember(p):
-		return sentences(p.adviceForAddress(), "To learn more, add the address of another member to this command.", delayHint(p.err)), nil
+		return text.Sentences(p.adviceForAddress(), "To learn more, add the address of another member to this command.", delayHint(p.err)), nil
 	case isRefused(p.err) && p.isAliveToOthers(nodes):
 		return "Check the firewalls on the way to it for a rule that rejects its port, " +
 			"unless the process has exited in the last few seconds. The members still list it as alive.", nil
 	case isRefused(p.err):
 		return exitedAdvice, p
 	case p.acceptsConnections() && p.pingsUseTCP():
-		return sentences(hungAdvice, stalledStreamAdvice, retryAdvice), nil
+		return text.Sentences(hungAdvice, stalledStreamAdvice, retryAdvice), nil
 	case p.acceptsConnections():
-		return sentences(hungAdvice, retryAdvice), nil
+		return text.Sentences(hungAdvice, retryAdvice), nil
 	}
-	return sentences(downAdvice, "If the node has moved, add its new address to this command.", delayHint(p.err)), p
+	return text.Sentences(downAdvice, "If the node has moved, add its new address to this command.", delayHint(p.err)), p
 }
 
 // isAliveToOthers reports whether some member returned its list, and none of the lists has p as
@@ -106,9 +107,9 @@ func (p *checkedNode) adviceForAddress() string {
 	case isReset(p.err):
 		advice = "Its host accepts connections, but then resets them. " + tunnelHint
 	case p.acceptsConnections() && p.pingsUseTCP():
-		advice = sentences(hungAdvice, stalledStreamAdvice)
+		advice = text.Sentences(hungAdvice, stalledStreamAdvice)
 	case p.acceptsConnections():
 		advice = hungAdvice
 	}
-	return sentences(advice, p.transport.hint(p.err), p.transport.portHint(p.Addr))
+	return text.Sentences(advice, p.transport.hint(p.err), p.transport.portHint(p.Addr))
 }

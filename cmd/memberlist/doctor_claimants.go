@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // claimantSet collects the claimants in all lists that doctor fetches.
@@ -81,7 +82,7 @@ func (c *command) examineClaimants(ctx context.Context, pinger pinger, pass *pas
 		if len(batch) == 0 {
 			break
 		}
-		c.progress("Checking %s, for up to %v…", count(len(batch), "possible duplicate"), c.timeout)
+		c.progress("Checking %s, for up to %v…", text.Count(len(batch), "possible duplicate"), c.timeout)
 		checks := plan.checksFor(batch)
 		e.examineAll(ctx, checks)
 		if err := cmp.Or(ctx.Err(), lackOfDescriptors(checks)); err != nil {
@@ -228,26 +229,26 @@ func findDuplicates(pass *passResult) []finding {
 	findings := []finding{}
 	for _, p := range pass.claimants {
 		if p.isDuplicate() {
-			text, advice := p.describe(pass.nodes)
-			findings = append(findings, finding{Kind: findingName, Nodes: []string{p.Name}, Text: text, Advice: advice})
+			sentence, advice := p.describe(pass.nodes)
+			findings = append(findings, finding{Kind: findingName, Nodes: []string{p.Name}, Text: sentence, Advice: advice})
 		}
 	}
 	return findings
 }
 
 // describe words the finding for a claimant that is running.
-func (p *checkedClaimant) describe(nodes []*checkedNode) (text, advice string) {
-	text, advice = describeDuplicate(p.Name, p.member.Addr, p.Addr, nodes)
+func (p *checkedClaimant) describe(nodes []*checkedNode) (sentence, advice string) {
+	sentence, advice = describeDuplicate(p.Name, p.member.Addr, p.Addr, nodes)
 	advice += " If one is meant to replace the other, stop the old one instead."
 	if p.member.isAbsent() {
-		text = fmt.Sprintf("%s does not respond at %s, where it is listed. Another process has its name, at %s.", p.Name, p.member.Addr, p.Addr)
+		sentence = fmt.Sprintf("%s does not respond at %s, where it is listed. Another process has its name, at %s.", p.Name, p.member.Addr, p.Addr)
 		advice = movedAdvice
 	}
 	if p.status == claimantRejecting {
-		text += fmt.Sprintf(" The node at %s did not confirm its name: %s.", p.Addr, p.reason())
+		sentence += fmt.Sprintf(" The node at %s did not confirm its name: %s.", p.Addr, p.reason())
 		advice = "Check the name of the node at " + p.Addr + " first. " + advice
 	}
-	return text, advice
+	return sentence, advice
 }
 
 // recordLifetime explains how the record of a claimant shows whether a duplicate is running.
@@ -272,8 +273,8 @@ func stoppedClaimantsNote(pass *passResult) string {
 	if len(who) == 0 {
 		return ""
 	}
-	return inflect("{A second process|Other processes} recently used {a member's name|members' names}, "+
-		"but {seems|seem} to have stopped or been renamed: ", who) + joinNames(who) + ". " + recordLifetime
+	return text.Inflect("{A second process|Other processes} recently used {a member's name|members' names}, "+
+		"but {seems|seem} to have stopped or been renamed: ", who) + text.JoinNames(who) + ". " + recordLifetime
 }
 
 // unknownClaimantsNote returns a note about the claimants that may be running, or "" if there are
@@ -283,9 +284,9 @@ func unknownClaimantsNote(pass *passResult) string {
 	if len(who) == 0 {
 		return ""
 	}
-	return inflect("{A second process|Other processes} recently used {a member's name|members' names}, "+
-		"and this command cannot tell whether {it is|they are} still running: ", who) + joinNames(who) +
-		inflect(". To find out, look for a process at {that address|those addresses}, or run doctor again later. ", who) + recordLifetime
+	return text.Inflect("{A second process|Other processes} recently used {a member's name|members' names}, "+
+		"and this command cannot tell whether {it is|they are} still running: ", who) + text.JoinNames(who) +
+		text.Inflect(". To find out, look for a process at {that address|those addresses}, or run doctor again later. ", who) + recordLifetime
 }
 
 // skippedClaimantsNote says that the limit was reached, or returns "" if it was not.

@@ -12,12 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // subjectsOf returns the kind and the nodes of each finding.
 func subjectsOf(findings []finding) (subjects []string) {
 	for _, f := range findings {
-		subjects = append(subjects, f.Kind+" "+joinNames(f.Nodes))
+		subjects = append(subjects, f.Kind+" "+text.JoinNames(f.Nodes))
 	}
 	return subjects
 }

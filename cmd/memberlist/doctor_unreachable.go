@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // unreachable returns a finding, and true, if the node did not respond correctly to the ping or the
@@ -50,20 +51,20 @@ func newNodeDiagnosis(p *checkedNode, nodes []*checkedNode) *nodeDiagnosis {
 	}
 	by := accusers(p.node.Name, nodes)
 	if len(by) > 0 {
-		d.accusation = fmt.Sprintf("%s %s it as dead or suspect.", joinNames(by), byNumber(by, "lists", "list"))
+		d.accusation = fmt.Sprintf("%s %s it as dead or suspect.", text.JoinNames(by), text.Inflect("{lists|list}", by))
 	}
 	d.isAccepted = isMember && p.node.State == memberlist.StateAlive && len(by) == 0 && !p.isAtFault
 	return d
 }
 
 // report returns a finding about the node. It appends the node's accusers to the text.
-func (d *nodeDiagnosis) report(kind, text, advice string) *finding {
-	return &finding{Kind: kind, Nodes: []string{d.Name}, Text: sentences(text, d.accusation), Advice: advice}
+func (d *nodeDiagnosis) report(kind, sentence, advice string) *finding {
+	return &finding{Kind: kind, Nodes: []string{d.Name}, Text: text.Sentences(sentence, d.accusation), Advice: advice}
 }
 
 // reportRemovable is like report for a member that may be gone for good.
-func (d *nodeDiagnosis) reportRemovable(kind, text, advice string) *finding {
-	f := d.report(kind, text, advice)
+func (d *nodeDiagnosis) reportRemovable(kind, sentence, advice string) *finding {
+	f := d.report(kind, sentence, advice)
 	f.remove = d.checkedNode
 	return f
 }
@@ -124,17 +125,17 @@ func (d *nodeDiagnosis) checkCertificate() *finding {
 
 // reportCertificateName returns the finding for a certificate that lacks the expected name.
 func (d *nodeDiagnosis) reportCertificateName() *finding {
-	text := d.who + " presents a certificate for a different name: " + d.reason() + "."
+	sentence := d.who + " presents a certificate for a different name: " + d.reason() + "."
 	switch {
 	case d.transport != transportStandard:
-		return d.report(findingCertificate, text, unknownSide+": its certificate, or the name that this command expects, which -tls-name sets.")
+		return d.report(findingCertificate, sentence, unknownSide+": its certificate, or the name that this command expects, which -tls-name sets.")
 	case d.isAccepted:
-		return d.report(findingCertificate, text,
+		return d.report(findingCertificate, sentence,
 			unknownSide+", because it is listed as alive. If all nodes' certificates share a name, set -tls-name. "+
 				"If nodes are verified by their own names, give it a certificate for its name. "+
 				"If they are verified in another way, such as by a SPIFFE ID, set -tls-any-name.")
 	}
-	return d.reportRemovable(findingCertificate, text,
+	return d.reportRemovable(findingCertificate, sentence,
 		"If "+d.Name+" is running there, give it a certificate for its name. Otherwise another node has taken over its address.")
 }
 
@@ -142,7 +143,7 @@ func (d *nodeDiagnosis) reportCertificateName() *finding {
 // member is at fault. Otherwise it names the possible causes.
 func (p *checkedNode) adviceIfAtFault(advice, causes string) string {
 	if p.isAtFault {
-		return inflect(advice, []string{p.Name})
+		return text.Inflect(advice, []string{p.Name})
 	}
 	return unknownSide + ": " + causes + "."
 }
@@ -180,7 +181,7 @@ func (d *nodeDiagnosis) checkSilence() *finding {
 	case d.noAck && d.usesTLS:
 		return d.report(findingPackets, d.who+" responds on TLS streams, but its acks to packets did not arrive.", tlsPacketAdvice)
 	case d.noAck:
-		return d.report(findingUDP, d.who+" responds over TCP but not over UDP.", sentences(blockedPortAdvice("UDP"), retryAdvice))
+		return d.report(findingUDP, d.who+" responds over TCP but not over UDP.", text.Sentences(blockedPortAdvice("UDP"), retryAdvice))
 	case d.err != nil:
 		return d.report(findingTCP, d.who+" acks pings, but does not return its member list: "+d.reason()+".", d.adviceForFailedStream())
 	}

@@ -3,10 +3,12 @@ package main
 // This file compares the sizes of the members' user states, to find replicas that have diverged.
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/serf"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // minStateShortfall is the smallest difference in bytes that is reported. Smaller states can differ
@@ -18,8 +20,7 @@ const minStateShortfall = 4 << 10
 // whose state is a history of events that depends on when they joined.
 func findSmallStates(nodes []*checkedNode) []finding {
 	replicas := slices.DeleteFunc(slices.Clone(nodes), func(p *checkedNode) bool {
-		isSerf := bytes.HasPrefix(p.node.Meta, []byte(serfTagsPrefix))
-		return p.stateLen == 0 || isSerf
+		return p.stateLen == 0 || serf.HasTags(p.node.Meta)
 	})
 	if len(replicas) == 0 {
 		return nil
@@ -40,7 +41,7 @@ func findSmallStates(nodes []*checkedNode) []finding {
 		Kind:  findingState,
 		Nodes: names,
 		Text: fmt.Sprintf("%s may be missing data: the user state has %d bytes on %s, but only %d on %s.",
-			joinNames(names), largest.stateLen, largest.Name, smallest.stateLen, smallest.Name),
+			text.JoinNames(names), largest.stateLen, largest.Name, smallest.stateLen, smallest.Name),
 		Advice: "If all nodes should hold the same data and the difference persists, read their logs. " +
 			"With lwwmap, check that they have the same MaxBytes and can decode each other's values.",
 	}}

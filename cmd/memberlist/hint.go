@@ -11,13 +11,14 @@ import (
 	"strings"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // hint suggests a remedy for an error from a node: a flag that is missing, or another port.
 func (c *command) hint(err error) string {
 	var flagHint, causeHint, addressHint, lossHint, retry string
 	if c.flags.Lookup("transport") != nil { // the command sends requests to a node
-		causeHint = sentences(timeoutHint(err), c.transport.hint(err), c.certificateNameHint(err))
+		causeHint = text.Sentences(timeoutHint(err), c.transport.hint(err), c.certificateNameHint(err))
 		lossHint = delayHint(err)
 	}
 	var otherService *memberlist.UnknownProtocolError
@@ -37,7 +38,7 @@ func (c *command) hint(err error) string {
 		flagHint = ". That port belongs to a web server"
 		addressHint, retry = c.portHint(err)
 	}
-	return joinSentences(flagHint, causeHint, addressHint, lossHint, retry)
+	return text.AppendSentences(flagHint, causeHint, addressHint, lossHint, retry)
 }
 
 // certificateNameHint names the flags for other ways of verifying nodes if a certificate lacks the
@@ -80,19 +81,6 @@ func delayHint(err error) string {
 		return "If this happens only sometimes, suspect packet loss or a slow host."
 	}
 	return ""
-}
-
-// joinSentences appends the sentences that are not empty to a text that lacks its final period.
-func joinSentences(text string, more ...string) string {
-	if rest := sentences(more...); rest != "" {
-		return text + ". " + rest
-	}
-	return text
-}
-
-// sentences joins the sentences that are not empty.
-func sentences(all ...string) string {
-	return strings.Join(slices.DeleteFunc(all, func(sentence string) bool { return sentence == "" }), " ")
 }
 
 // hint returns a sentence that names -transport if a node with a transport other than t would cause
@@ -159,7 +147,7 @@ func (c *command) portHint(err error) (hint, retry string) {
 	if slices.Equal(args, c.args) { // the port came from a flag or an SRV record
 		return hint, ""
 	}
-	return hint, "To try the default port, run: memberlist " + c.flags.Name() + " " + givenFlags(c.flags) + asArguments(args...)
+	return hint, "To try the default port, run: memberlist " + c.flags.Name() + " " + givenFlags(c.flags) + text.QuoteArguments(args...)
 }
 
 // tlsHint follows the error that a node uses TLS.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 func (c *command) keygen(_ context.Context, args []string) (int, error) {
@@ -26,10 +27,10 @@ func (c *command) keygen(_ context.Context, args []string) (int, error) {
 	if _, err := rand.Read(key); err != nil {
 		return 0, err
 	}
-	text := base64.StdEncoding.EncodeToString(key)
+	encoded := base64.StdEncoding.EncodeToString(key)
 	if c.json {
-		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "key": text}, "")
+		return exitOK, text.WriteJSONLine(c.out, map[string]any{"version": text.JSONVersion, "key": encoded})
 	}
-	_, err := fmt.Fprintln(c.out, text)
+	_, err := fmt.Fprintln(c.out, encoded)
 	return exitOK, err
 }

@@ -35,6 +35,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // If this environment variable is set, the test binary runs main instead of the tests.
@@ -410,7 +411,7 @@ func TestCompletion(t *testing.T) {
 	require.Zero(t, status)
 	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist for": "forget\nforce-leave", "memberlist peek -tls-c": "-tls-ca\n-tls-cert", "memberlist doctor -transport d": "dskit"} {
 		cmd := cliCommand(t.Context())
-		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + quoted(os.Args[0]) + ` "$@"; }` + "\n" + script + `
+		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + text.Quote(os.Args[0]) + ` "$@"; }` + "\n" + script + `
 COMP_WORDS=(` + typed + `) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
 _memberlist
 printf '%s\n' "${COMPREPLY[@]}"`}

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/serf"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // nodeInfo is the output for one node.
@@ -78,13 +80,13 @@ func (c *command) list(ctx context.Context, addr string, wanted func(nodeInfo) b
 
 // printNodes prints a table of members, followed by their claimants.
 func (c *command) printNodes(lines []nodeInfo, claimants []claimant) error {
-	rows := make([][]string, len(lines))
-	for i, l := range lines {
-		rows[i] = []string{
-			printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), metaText(l.Meta),
-		}
+	rows := [][]string{{"NAME", "ADDRESS", c.colorize("STATE"), "INCARNATION", "PROTOCOL", "META"}}
+	for _, l := range lines {
+		rows = append(rows, []string{
+			text.Printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), serf.FormatMeta(l.Meta),
+		})
 	}
-	if err := c.table("NAME\tADDRESS\t"+c.colorize("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows); err != nil {
+	if err := text.WriteTable(c.out, rows); err != nil {
 		return err
 	}
 	c.printClaimants(claimants)
@@ -112,9 +114,9 @@ func (c *command) members(ctx context.Context, args []string) (int, error) {
 	}
 	claimants := found.claimantsOf(lines)
 	if c.json {
-		return status, c.printJSON(map[string]any{
-			"version": jsonVersion, "addr": found.Addr, "nodes": lines, "claimants": claimants, "user_state_bytes": found.UserStateLen,
-		}, "  ")
+		return status, text.WriteJSON(c.out, map[string]any{
+			"version": text.JSONVersion, "addr": found.Addr, "nodes": lines, "claimants": claimants, "user_state_bytes": found.UserStateLen,
+		})
 	}
 	return status, c.printNodes(lines, claimants)
 }

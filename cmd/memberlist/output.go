@@ -3,19 +3,10 @@ package main
 // This file formats output for terminals, pipes and JSON consumers.
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
-	"strconv"
-	"strings"
-	"text/tabwriter"
-	"unicode/utf16"
-	"unicode/utf8"
 )
-
-// jsonVersion is the version of all JSON output. Later versions may add fields.
-const jsonVersion = 1
 
 // errWriter records the first write error, such as a full disk.
 type errWriter struct {
@@ -29,53 +20,6 @@ func (o *errWriter) Write(b []byte) (int, error) {
 		o.err = fmt.Errorf("output is incomplete: %w", err)
 	}
 	return n, err
-}
-
-// printable escapes the characters that a terminal might interpret as commands.
-func printable(s string) string {
-	var out strings.Builder
-	for len(s) > 0 {
-		r, size := utf8.DecodeRuneInString(s)
-		if part := s[:size]; strconv.IsGraphic(r) && (r != utf8.RuneError || size > 1) {
-			out.WriteString(part)
-		} else {
-			out.WriteString(strings.Trim(strconv.Quote(part), `"`))
-		}
-		s = s[size:]
-	}
-	return out.String()
-}
-
-// count returns a number followed by the singular or plural of a noun.
-func count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
-}
-
-// printJSON prints a value as JSON, on one line if indent is empty. It escapes every character that
-// a terminal might interpret, whereas package json escapes only the ASCII ones.
-func (c *command) printJSON(value any, indent string) error {
-	text, err := json.MarshalIndent(value, "", indent)
-	if indent == "" {
-		text, err = json.Marshal(value)
-	}
-	if err != nil {
-		return err
-	}
-	var out strings.Builder
-	for _, r := range string(text) {
-		if r == '\n' || strconv.IsGraphic(r) {
-			out.WriteRune(r)
-			continue
-		}
-		for _, unit := range utf16.Encode([]rune{r}) {
-			fmt.Fprintf(&out, `\u%04x`, unit)
-		}
-	}
-	_, err = fmt.Fprintln(c.out, out.String())
-	return err
 }
 
 // onTerminal reports whether standard output is a terminal.
@@ -111,14 +55,4 @@ func (c *command) colorize(state string) string {
 		return state
 	}
 	return color + state + "\x1b[0m"
-}
-
-// table prints rows in aligned columns.
-func (c *command) table(header string, rows [][]string) error {
-	table := tabwriter.NewWriter(c.out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(table, header)
-	for _, row := range rows {
-		fmt.Fprintln(table, strings.Join(row, "\t"))
-	}
-	return table.Flush()
 }

@@ -77,6 +77,7 @@ func (c *command) pingOnStream(ctx context.Context, name string, open func(conte
 // not need a sequence number, because it is alone on its stream.
 func encodePing(name string) []byte {
 	const mapWithNode = "\x81\xa4Node"
+	const msgpackStr32 = 0xdb
 	ping := append([]byte{pingType}, mapWithNode...)
 	ping = append(ping, msgpackStr32)
 	ping = binary.BigEndian.AppendUint32(ping, uint32(len(name)))

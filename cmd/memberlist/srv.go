@@ -14,14 +14,15 @@ import (
 	"strings"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // maxNodesPerName limits how many nodes of one SRV name or host name are queried as given addresses.
 const maxNodesPerName = 128
 
 // cutSRVPrefix splits "[name/]dnssrv+address", and reports whether text has that form.
-func cutSRVPrefix(text string) (name, addr string, found bool) {
-	name, rest := splitName(text)
+func cutSRVPrefix(arg string) (name, addr string, found bool) {
+	name, rest := splitName(arg)
 	prefix, addr, hasPlus := strings.Cut(rest, "+")
 	prefix = strings.ToLower(strings.TrimSpace(prefix))
 	return name, addr, hasPlus && (prefix == "dnssrv" || prefix == "dnssrvnoa")
@@ -29,10 +30,10 @@ func cutSRVPrefix(text string) (name, addr string, found bool) {
 
 // resolveSRV returns the addresses of the nodes that text stands for, in the order of RFC 2782. The
 // result is text itself unless it has an SRV prefix.
-func (c *command) resolveSRV(ctx context.Context, text string) ([]string, error) {
-	name, addr, found := cutSRVPrefix(text)
+func (c *command) resolveSRV(ctx context.Context, arg string) ([]string, error) {
+	name, addr, found := cutSRVPrefix(arg)
 	if !found {
-		return []string{text}, nil
+		return []string{arg}, nil
 	}
 	_, parsed, err := parseTarget(addr)
 	if err != nil {
@@ -46,7 +47,7 @@ func (c *command) resolveSRV(ctx context.Context, text string) ([]string, error)
 	// The target "." means that the service is not available.
 	records = slices.DeleteFunc(records, func(srv *net.SRV) bool { return srv.Target == "." })
 	if len(records) == 0 {
-		return nil, fmt.Errorf("%s: %w", printable(text), cmp.Or(err, errors.New("no SRV records found")))
+		return nil, fmt.Errorf("%s: %w", text.Printable(arg), cmp.Or(err, errors.New("no SRV records found")))
 	}
 	var addrs []string
 	for _, srv := range records {
@@ -69,8 +70,8 @@ func (c *command) parseAddrs(ctx context.Context, args []string, least, most int
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, text := range given {
-		nodes, err := c.resolveSRV(ctx, text)
+	for _, arg := range given {
+		nodes, err := c.resolveSRV(ctx, arg)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -8,6 +8,8 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 func (c *command) version(_ context.Context, args []string) (int, error) {
@@ -25,7 +27,7 @@ func (c *command) version(_ context.Context, args []string) (int, error) {
 		}
 	}
 	if c.json {
-		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "program": version, "revision": revision, "go": runtime.Version()}, "")
+		return exitOK, text.WriteJSONLine(c.out, map[string]any{"version": text.JSONVersion, "program": version, "revision": revision, "go": runtime.Version()})
 	}
 	_, err := fmt.Fprintln(c.out, strings.Join(strings.Fields("memberlist "+version+" "+revision+" "+runtime.Version()), " "))
 	return exitOK, err

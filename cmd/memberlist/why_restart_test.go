@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // journalPath returns the path of a node's journal file.
@@ -144,8 +145,8 @@ func TestWhyKeepsCauseOfMemberStoppedDuringFault(t *testing.T) {
 						for node := range trial.size {
 							names = append(names, faultyName(node))
 						}
-						require.Contains(t, found[0].Text, " "+joinNames(names[:trial.numVictims])+" on ")
-						require.Contains(t, found[0].Text, " "+joinNames(names[trial.numVictims:])+" on ")
+						require.Contains(t, found[0].Text, " "+text.JoinNames(names[:trial.numVictims])+" on ")
+						require.Contains(t, found[0].Text, " "+text.JoinNames(names[trial.numVictims:])+" on ")
 					}
 				})
 			})

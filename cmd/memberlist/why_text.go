@@ -6,10 +6,11 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // incident is a group of outages with a common cause. The exported fields are the JSON output.
@@ -199,16 +200,6 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		eitherEnd + "Check the hosts for a high load, and the paths between them for packet loss."},
 }
 
-var inflection = regexp.MustCompile(`\{([^|}]*)\|([^}]*)\}`)
-
-// inflect replaces each {singular|plural} in text by the form that suits the number of names.
-func inflect(text string, names []string) string {
-	if len(names) == 1 {
-		return inflection.ReplaceAllString(text, "$1")
-	}
-	return inflection.ReplaceAllString(text, "$2")
-}
-
 // incidents groups the outages that began together and have the same cause and phase, so that each
 // sentence is true of every member in the group. A partition is one incident until it has healed.
 func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
@@ -277,10 +268,10 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	nodes := sortedKeys(names)
 	oneSide, otherSide := sides(group)
 	placeholders := strings.NewReplacer(
-		"WHO", joinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
-		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "PEERS", joinNames(sortedKeys(peers)),
+		"WHO", text.JoinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
+		"ONESIDE", text.JoinNames(oneSide), "OTHERSIDE", text.JoinNames(otherSide), "PEERS", text.JoinNames(sortedKeys(peers)),
 		"ADDRS", ev.addrsText(nodes))
-	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
+	fill := func(sentence string) string { return placeholders.Replace(text.Inflect(sentence, nodes)) }
 	summary := fill(words.summary)
 	if slices.Contains([]causeVariant{variantWitnessNoAcks, variantWitnessAccused, variantWitnessLinks}, first.variant) {
 		maps.Copy(names, peers) // they may be the ones that failed
@@ -433,7 +424,7 @@ func (ev *evidence) priorStallText(group []*outage) string {
 	if stalled < ev.interval {
 		return ""
 	}
-	return "In the preceding minute it had stalled for " + roundedText(stalled)
+	return "In the preceding minute it had stalled for " + text.Duration(stalled)
 }
 
 // dialErrorText returns a sentence with the system's errors if the group's members were unreachable
@@ -441,8 +432,8 @@ func (ev *evidence) priorStallText(group []*outage) string {
 func (ev *evidence) dialErrorText(group []*outage) string {
 	texts := make(map[string]bool)
 	for _, o := range group {
-		if text := ev.member(o.name).dialError; text != "" && o.variant == variantUnreachable {
-			texts[text] = true
+		if sentence := ev.member(o.name).dialError; sentence != "" && o.variant == variantUnreachable {
+			texts[sentence] = true
 		}
 	}
 	if len(texts) == 0 {
@@ -457,7 +448,7 @@ func (ev *evidence) addrsText(names []string) string {
 	for _, name := range names {
 		addrs[ev.member(name).addr] = true
 	}
-	return joinNames(sortedKeys(addrs))
+	return text.JoinNames(sortedKeys(addrs))
 }
 
 // lastedText returns how long the stalls or silences of a group lasted.
@@ -466,10 +457,10 @@ func lastedText(group []*outage) string {
 	for _, o := range group {
 		least, most = min(least, o.lasted), max(most, o.lasted)
 	}
-	if roundedText(least) == roundedText(most) {
-		return roundedText(most)
+	if text.Duration(least) == text.Duration(most) {
+		return text.Duration(most)
 	}
-	return "up to " + roundedText(most)
+	return "up to " + text.Duration(most)
 }
 
 // moveText returns the former address, and the new address if it is known, for a group that is a
@@ -483,15 +474,4 @@ func moveText(group []*outage) string {
 		return ", after running at " + o.formerAddr
 	}
 	return ", " + o.newAddr + " instead of " + o.formerAddr
-}
-
-// roundedText returns a duration in whole seconds, minutes or hours.
-func roundedText(d time.Duration) string {
-	switch {
-	case d < 2*time.Minute:
-		return fmt.Sprintf("%d s", int(d.Seconds()+.5))
-	case d < 2*time.Hour:
-		return fmt.Sprintf("%d min", int(d.Minutes()+.5))
-	}
-	return fmt.Sprintf("%d h", int(d.Hours()+.5))
 }

@@ -1,48 +1,55 @@
-package main
+package serf
 
-// This file formats a node's metadata for the member table, which includes decoding Serf's tags.
+// This file decodes Serf's tags, and formats a node's metadata for the member table.
 
 import (
 	"bytes"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 const (
-	// serfTagsPrefix starts metadata that holds Serf's tags, as a MessagePack map of strings.
-	serfTagsPrefix = "\xff"
+	// tagsPrefix starts metadata that holds Serf's tags, as a MessagePack map of strings.
+	tagsPrefix = "\xff"
 
-	// maxSerfTagsSize limits the metadata that is decoded, in bytes. Serf sends at most 512.
-	maxSerfTagsSize = 4096
+	// maxTagsSize limits the metadata that is decoded, in bytes. Serf sends at most 512.
+	maxTagsSize = 4096
 )
 
-// metaText returns Serf's tags as key=value pairs, sorted by key, and any other metadata as it is.
+// HasTags reports whether metadata begins like Serf's tags. It does not decode them.
+func HasTags(meta []byte) bool { return bytes.HasPrefix(meta, []byte(tagsPrefix)) }
+
+// FormatMeta returns Serf's tags as key=value pairs, sorted by key, and any other metadata as it is.
 // The result is safe to print on a terminal.
-func metaText(meta []byte) string {
-	tags, ok := parseSerfTags(meta)
+func FormatMeta(meta []byte) string {
+	tags, ok := parseTags(meta)
 	if !ok {
-		return printable(string(meta))
+		return text.Printable(string(meta))
 	}
 	var pairs []string
-	for _, key := range sortedKeys(tags) {
-		pairs = append(pairs, tagText(key)+"="+tagText(tags[key]))
+	for _, key := range slices.Sorted(maps.Keys(tags)) {
+		pairs = append(pairs, escapeTag(key)+"="+escapeTag(tags[key]))
 	}
 	return strings.Join(pairs, ",")
 }
 
-// tagText escapes a key or a value, and quotes it if it could be mistaken for several.
-func tagText(text string) string {
-	if strings.ContainsAny(text, `,="`) {
-		return strconv.QuoteToGraphic(text)
+// escapeTag escapes a key or a value, and quotes it if it could be mistaken for several.
+func escapeTag(s string) string {
+	if strings.ContainsAny(s, `,="`) {
+		return strconv.QuoteToGraphic(s)
 	}
-	return printable(text)
+	return text.Printable(s)
 }
 
-// parseSerfTags decodes Serf's tags. It reports false unless they account for all of meta, so that
+// parseTags decodes Serf's tags. It reports false unless they account for all of meta, so that
 // the table never hides a part of the metadata.
-func parseSerfTags(meta []byte) (map[string]string, bool) {
-	data, ok := bytes.CutPrefix(meta, []byte(serfTagsPrefix))
-	if !ok || len(meta) > maxSerfTagsSize {
+func parseTags(meta []byte) (map[string]string, bool) {
+	data, ok := bytes.CutPrefix(meta, []byte(tagsPrefix))
+	if !ok || len(meta) > maxTagsSize {
 		return nil, false
 	}
 	r := tagReader{unread: data}
@@ -58,14 +65,13 @@ func parseSerfTags(meta []byte) (map[string]string, bool) {
 	return tags, !r.isInvalid && len(r.unread) == 0
 }
 
-// The MessagePack formats that this program uses. A fixmap or fixstr has its length in the low bits.
+// The MessagePack formats that Serf uses. A fixmap or fixstr has its length in the low bits.
 const (
 	msgpackFixMap = 0x80
 	msgpackFixStr = 0xa0
 	msgpackNil    = 0xc0
 	msgpackStr8   = 0xd9
 	msgpackStr16  = 0xda
-	msgpackStr32  = 0xdb
 	msgpackMap16  = 0xde
 )
 
