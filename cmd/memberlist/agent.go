@@ -16,14 +16,42 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
+)
+
+// leaveTimeout is how long the agent waits for its leave to be confirmed.
+const leaveTimeout = 5 * time.Second
+
+// The JSON output of agent has a line of one of these types for each event.
+type (
+	listensEvent struct {
+		Addr    string `json:"addr"`
+		Event   string `json:"event"`
+		Name    string `json:"name"`
+		Version int    `json:"version"`
+	}
+	statusPageEvent struct {
+		Event   string `json:"event"`
+		URL     string `json:"url"`
+		Version int    `json:"version"`
+	}
+	joinedEvent struct {
+		Event   string `json:"event"`
+		Members int    `json:"members"`
+		Version int    `json:"version"`
+	}
 )
 
 func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	c.nodeFlags()
-	c.flags.Lookup("key-file").Usage = "`file` or pipe, such as /dev/stdin, with one key per line; the first is the primary key"
-	c.flags.Lookup("timeout").Usage = "this `duration` is ignored, because the agent uses the timeouts of DefaultLANConfig"
-	c.flags.Lookup("tls-name").Usage = "`name` to verify in the nodes' certificates (default: the node's name)"
+	for name, usage := range map[string]string{
+		"key-file": "`file` or pipe, such as /dev/stdin, with one key per line; the first is the primary key",
+		"timeout":  "this `duration` is ignored, because the agent uses the timeouts of DefaultLANConfig",
+		"tls-name": "`name` to verify in the nodes' certificates (default: the node's name)",
+	} {
+		c.flags.Lookup(name).Usage = usage
+	}
 	host, _ := os.Hostname()
 	name := c.flags.String("name", host, "node `name`, which must be unique in the cluster")
 	bind := c.flags.String("bind", "0.0.0.0:7946", "`address` to listen on; port 0 picks a free port")
@@ -32,58 +60,60 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	if _, err := c.parse(args, 0, 0); err != nil {
 		return 0, err
 	}
-	others, err := parseTargets(*join)
+	seeds, err := parseSeeds(*join)
 	if err != nil {
 		return 0, fmt.Errorf("-join: %w", err)
 	}
-	config, err := c.config(*name, *bind)
+	node, err := c.client.StartNode(*name, *bind, os.Stderr)
 	if err != nil {
 		return 0, err
 	}
-	list, err := c.create(config)
-	if err != nil {
-		return 0, err
-	}
-	defer list.Shutdown()
-	at := list.LocalNode().Address()
-	c.report(map[string]any{"event": "listens", "name": *name, "addr": at}, "node %s is listening on %s", text.Printable(*name), at)
+	defer node.Shutdown()
+	at := node.LocalNode().Address()
+	report(c, listensEvent{Addr: at, Event: "listens", Name: *name, Version: text.JSONVersion},
+		"node "+text.Printable(*name)+" is listening on "+at)
 	if *page != "" {
-		if err := c.serveStatus(list, *page); err != nil {
+		if err := c.serveStatus(node, *page); err != nil {
 			return 0, err
 		}
 	}
 	if *join != "" {
-		if _, err := list.JoinContext(ctx, others); err != nil {
+		if _, err := node.JoinContext(ctx, seeds); err != nil {
 			return 0, flattenJoinError(err)
 		}
-		did := "joined"
-		if list.NumMembers() == 1 {
-			did = "no other node was found at the -join addresses"
+		numMembers := node.NumMembers()
+		outcome := "joined"
+		if numMembers == 1 {
+			outcome = "no other node was found at the -join addresses"
 		}
-		c.report(map[string]any{"event": "joined", "members": list.NumMembers()}, "%s, %s", did, text.Count(list.NumMembers(), "member"))
+		report(c, joinedEvent{Event: "joined", Members: numMembers, Version: text.JSONVersion},
+			outcome+", "+text.Count(numMembers, "member"))
 	}
 	<-ctx.Done()
-	if err := list.Leave(5 * time.Second); err != nil {
+	if err := node.Leave(leaveTimeout); err != nil {
 		return 0, err
 	}
 	return exitOK, nil
 }
 
-// parseTargets splits a list of addresses and gives each one a port. A missing port is the default
+// parseSeeds splits a list of addresses and gives each one a port. A missing port is the default
 // port, regardless of this node's port. Spaces separate addresses only if the list has no other
 // separator, because a node name can contain spaces.
-func parseTargets(list string) (addrs []string, err error) {
+func parseSeeds(list string) (addrs []string, err error) {
 	const separators = ",;\r\n"
-	spaces := !strings.ContainsAny(strings.TrimSpace(list), separators)
-	for arg := range strings.FieldsFuncSeq(list, func(r rune) bool { return strings.ContainsRune(separators, r) || spaces && unicode.IsSpace(r) }) {
+	splitsAtSpaces := !strings.ContainsAny(strings.TrimSpace(list), separators)
+	isSeparator := func(r rune) bool {
+		return strings.ContainsRune(separators, r) || (splitsAtSpaces && unicode.IsSpace(r))
+	}
+	for arg := range strings.FieldsFuncSeq(list, isSeparator) {
 		if arg = strings.TrimSpace(arg); arg == "" {
 			continue
 		}
-		if _, _, isSRV := cutSRVPrefix(arg); isSRV {
+		if client.HasSRVPrefix(arg) {
 			addrs = append(addrs, arg) // the records supply the ports
 			continue
 		}
-		name, addr, err := parseTarget(arg)
+		name, addr, err := client.ParseTarget(arg)
 		if err != nil {
 			return nil, err
 		}
@@ -116,25 +146,25 @@ func flattenJoinError(err error) error {
 }
 
 // serveStatus serves the status page until the process exits.
-func (c *command) serveStatus(list *memberlist.Memberlist, addr string) error {
+func (c *command) serveStatus(node *memberlist.Memberlist, addr string) error {
 	listener, err := net.Listen("tcp", strings.TrimSpace(addr))
 	if err != nil {
 		return fmt.Errorf("-http: %w (expected an address such as 127.0.0.1:8080 or :8080)", err)
 	}
-	options := memberlist.StatusOptions{TLSCertFile: c.tls.cert, TLSKeyFile: c.tls.key, TLSCAFile: c.tls.ca}
-	server := &http.Server{Handler: list.StatusHandler(options), ReadHeaderTimeout: 10 * time.Second}
+	files := c.options.TLS
+	options := memberlist.StatusOptions{TLSCertFile: files.CertFile, TLSKeyFile: files.KeyFile, TLSCAFile: files.CAFile}
+	server := &http.Server{Handler: node.StatusHandler(options), ReadHeaderTimeout: 10 * time.Second}
 	go func() { _ = server.Serve(listener) }()
 	url := fmt.Sprintf("http://%s/", listener.Addr())
-	c.report(map[string]any{"event": "status page", "url": url}, "status page at %s", url)
+	report(c, statusPageEvent{Event: "status page", URL: url, Version: text.JSONVersion}, "status page at "+url)
 	return nil
 }
 
-// report prints one line about an agent event, as text or as JSON.
-func (c *command) report(fields map[string]any, format string, args ...any) {
+// report prints one line about an event: the event as JSON, or else the message.
+func report[E listensEvent | statusPageEvent | joinedEvent](c *command, event E, message string) {
 	if c.json {
-		fields["version"] = text.JSONVersion
-		_ = text.WriteJSONLine(c.out, fields)
+		_ = text.WriteJSONLine(c.out, event)
 		return
 	}
-	fmt.Fprintf(c.out, format+"\n", args...)
+	fmt.Fprintln(c.out, message)
 }

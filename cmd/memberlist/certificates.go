@@ -9,34 +9,12 @@ package main
 
 import (
 	"cmp"
-	"crypto/x509"
-	"errors"
 	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
-
-// handshakeFault is how a certificate made this command's connection to a member fail.
-type handshakeFault uint8
-
-const (
-	handshakeNoFault   handshakeFault = iota
-	handshakeUntrusted                // this command rejected the member's certificate
-	handshakeRejected                 // the member rejected this command's certificate
-)
-
-// handshakeFaultOf classifies the error of a request to a member.
-func handshakeFaultOf(err error) handshakeFault {
-	switch {
-	case errors.As(err, new(x509.UnknownAuthorityError)), errors.As(err, new(x509.CertificateInvalidError)),
-		errors.As(err, new(x509.HostnameError)):
-		return handshakeUntrusted
-	case isTLSAlert(err) && !isProtocolAlert(err):
-		return handshakeRejected
-	}
-	return handshakeNoFault
-}
 
 // rejection is one member's record of consecutive rejections of a certificate.
 type rejection struct {
@@ -154,9 +132,9 @@ func newEpisode(name string, first *rejection) *rejectionEpisode {
 func (ev *evidence) sideFailingQuery(r *rejection) string {
 	switch {
 	case r.endAt != never:
-	case ev.member(r.holder).handshake == handshakeUntrusted:
+	case ev.member(r.holder).handshake == client.HandshakeUntrusted:
 		return r.holder
-	case ev.member(r.rejecter).handshake == handshakeRejected:
+	case ev.member(r.rejecter).handshake == client.HandshakeRejected:
 		return r.rejecter
 	}
 	return ""
@@ -236,7 +214,7 @@ func (ev *evidence) summarizeEpisode(ep *rejectionEpisode) (causeVariant, []stri
 	isAtFault := isOngoing && ev.isAtFault(ep.name)
 	isRejecting := len(holders) > len(rejecters)
 	switch {
-	case isAtFault && ev.member(ep.name).handshake == handshakeUntrusted:
+	case isAtFault && ev.member(ep.name).handshake == client.HandshakeUntrusted:
 		return variantBadCertificate, rejecters
 	case isAtFault:
 		return variantBadVerifier, holders

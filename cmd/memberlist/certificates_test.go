@@ -20,6 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/testcert"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
@@ -82,7 +84,7 @@ func TestRevokerMatchesGuide(t *testing.T) {
 // The node x is revoked as docs/tls.md describes.
 func TestCertificateRevocationIsNamed(t *testing.T) {
 	t.Parallel()
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	issuer, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(t, err)
 	roots := x509.NewCertPool()
@@ -227,7 +229,7 @@ func (s scenario) excludes(rejecters, holders string, from, to float64) {
 }
 
 // failsHandshake makes the queries for the named members' journals fail because of a certificate.
-func (s scenario) failsHandshake(names string, fault handshakeFault) {
+func (s scenario) failsHandshake(names string, fault client.HandshakeFault) {
 	for name := range strings.FieldsSeq(names) {
 		s.fails(name, memberlist.StateDead, queryFailed)
 		s[name].handshake = fault
@@ -249,7 +251,7 @@ func TestCertificateAdviceNeedsEvidence(t *testing.T) {
 		"a hasty CA replacement, then a wrong certificate": {func(s scenario) {
 			s.excludes("b c", "a d", now-90, now-88)
 			s.excludes("a b c", "d", now-30, now)
-			s.failsHandshake("d", handshakeUntrusted)
+			s.failsHandshake("d", client.HandshakeUntrusted)
 		}, []string{
 			"The certificates of a and d were rejected by b and c" + ended,
 			"The certificate of d was rejected by a, b and c" + replace,
@@ -257,7 +259,7 @@ func TestCertificateAdviceNeedsEvidence(t *testing.T) {
 		"a wrong certificate, then a wrong CA file": {func(s scenario) {
 			s.excludes("a b c", "d", now-90, now-60)
 			s.excludes("a", "b c d", now-30, now)
-			s.failsHandshake("a", handshakeRejected)
+			s.failsHandshake("a", client.HandshakeRejected)
 		}, []string{
 			"The certificate of d was rejected by a, b and c" + ended,
 			"a rejected the certificate of b, c and d" + compare,
@@ -266,20 +268,20 @@ func TestCertificateAdviceNeedsEvidence(t *testing.T) {
 			s.excludes("a d", "c", now-90, now)
 			s.excludes("a d", "b", now-30, now)
 			s.dies("b", now-20, 0, "a", "c", "d")
-			s.failsHandshake("b", handshakeUntrusted)
+			s.failsHandshake("b", client.HandshakeUntrusted)
 		}, []string{
 			"The certificate of c was rejected by a and d" + undecided,
 			"The certificate of b was rejected by a and d" + replace,
 		}},
 		"only one node has met the two wrong certificates": {func(s scenario) {
 			s.excludes("a", "c d", now-2, now)
-			s.failsHandshake("d", handshakeUntrusted)
+			s.failsHandshake("d", client.HandshakeUntrusted)
 		}, []string{"The certificates of c and d were rejected by a" + undecided}},
 		"an expired certificate and a wrong clock": {func(s scenario) {
 			s.excludes("a b", "c", now-90, now)
 			s.excludes("d", "a b", now-30, now)
-			s.failsHandshake("c", handshakeUntrusted)
-			s.failsHandshake("d", handshakeRejected)
+			s.failsHandshake("c", client.HandshakeUntrusted)
+			s.failsHandshake("d", client.HandshakeRejected)
 		}, []string{
 			"The certificate of c was rejected by a and b" + replace,
 			"d rejected the certificate of a and b" + compare,
@@ -298,22 +300,22 @@ func TestCertificateAdviceNeedsEvidence(t *testing.T) {
 		}},
 		"a clock is behind, and so is this host's": {func(s scenario) {
 			s.excludes("a", "b", now-30, now)
-			s.failsHandshake("b", handshakeUntrusted)
+			s.failsHandshake("b", client.HandshakeUntrusted)
 		}, []string{"The certificate of b was rejected by a" + undecided}},
 		"one node and this command lack the new CA": {func(s scenario) {
 			s.excludes("a", "b c d", now-30, now)
-			s.failsHandshake("b c d", handshakeUntrusted)
+			s.failsHandshake("b c d", client.HandshakeUntrusted)
 		}, []string{"The certificates of b, c and d were rejected by a" + undecided}},
 		"one node and this command still have old certificates": {func(s scenario) {
 			s.excludes("b c d", "a", now-30, now)
-			s.failsHandshake("b c d", handshakeRejected)
+			s.failsHandshake("b c d", client.HandshakeRejected)
 		}, []string{"b, c and d rejected the certificate of a" + undecided}},
 		"all peers of a healthy node are faulty": {func(s scenario) {
 			s.excludes("a", "b c", now-60, now)
 			s.excludes("d", "a", now-60, now)
 			s.observe("a", now, 58, memberlist.ReasonHeardNobody, "a", "")
-			s.failsHandshake("b c", handshakeUntrusted)
-			s.failsHandshake("d", handshakeRejected)
+			s.failsHandshake("b c", client.HandshakeUntrusted)
+			s.failsHandshake("d", client.HandshakeRejected)
 		}, []string{
 			"The certificates of b and c were rejected by a" + undecided,
 			"d rejected the certificate of a" + undecided,
@@ -373,7 +375,7 @@ func TestCertificateOfJoiningNodeIsReportedByHost(t *testing.T) {
 // A node with other NextProtos ends the handshake before it has seen the command's certificate.
 func TestCommandsDoNotBlameCertificateForProtocolAlert(t *testing.T) {
 	t.Parallel()
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	files, err := memberlist.TLSFiles(cert, key, ca)
 	require.NoError(t, err)
 	config, err := files()
@@ -391,5 +393,5 @@ func TestCommandsDoNotBlameCertificateForProtocolAlert(t *testing.T) {
 		require.NotRegexp(t, "client certificate|program's certificate", out+stderr)
 	}
 	_, err = memberlist.Peek(t.Context(), addr, memberlist.PeekOptions{TLS: &tls.Config{RootCAs: config.RootCAs}})
-	require.Equal(t, handshakeNoFault, handshakeFaultOf(err), err)
+	require.Equal(t, client.HandshakeNoFault, client.HandshakeFaultOf(err), err)
 }

@@ -123,15 +123,6 @@ func TestCommandsDoNotTakeClaimantForMember(t *testing.T) {
 	})
 }
 
-func TestMemberListAcceptsAnyRepetitionOfName(t *testing.T) {
-	alive := memberlist.StateAlive
-	list := newMemberList(&memberlist.PeekResult{Nodes: []memberlist.NodeState{
-		listed("", 1, alive), listed("x", 2, alive), listed("x", 3, alive), listed("x", 2, alive), listed("x", 4, alive), listed("y", 3, alive),
-	}})
-	require.Equal(t, []memberlist.NodeState{listed("", 1, alive), listed("x", 2, alive), listed("y", 3, alive)}, list.Nodes)
-	require.Equal(t, []claimant{{"x", "10.0.0.1:3", "10.0.0.1:2"}, {"x", "10.0.0.1:4", "10.0.0.1:2"}}, list.claimants)
-}
-
 func TestCommandsEscapeNameOfClaimant(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 		const name = "{a|b}%s\x1b[2J\u009b\n"

@@ -11,6 +11,12 @@ import (
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
+// diffOutput is the JSON output of diff.
+type diffOutput struct {
+	Differences []difference `json:"differences"`
+	Version     int          `json:"version"`
+}
+
 // difference is a node on which member lists disagree.
 type difference struct {
 	Name  string      `json:"name"`
@@ -58,19 +64,21 @@ func differences(addrs []string, lists [][]nodeInfo) []difference {
 func (c *command) diff(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
-	addrs, _, err := c.parseAddrs(ctx, args, 2, 1000)
+	addrs, _, err := c.parseTargets(ctx, args, 2)
 	if err != nil {
 		return 0, err
 	}
-	wanted, err := selection.selector()
+	wanted, err := selection.compile()
 	if err != nil {
 		return 0, err
 	}
 	lists := make([][]nodeInfo, len(addrs))
 	for i, addr := range addrs {
-		if lists[i], _, err = c.list(ctx, addr, wanted); err != nil {
+		list, err := c.client.List(ctx, addr)
+		if err != nil {
 			return 0, err
 		}
+		lists[i] = wanted.nodesOf(list)
 	}
 	found := differences(addrs, lists)
 	status := exitOK
@@ -78,7 +86,7 @@ func (c *command) diff(ctx context.Context, args []string) (int, error) {
 		status = exitProblem
 	}
 	if c.json {
-		return status, text.WriteJSON(c.out, map[string]any{"version": text.JSONVersion, "differences": found})
+		return status, text.WriteJSON(c.out, diffOutput{Differences: found, Version: text.JSONVersion})
 	}
 	for _, d := range found {
 		fmt.Fprintln(c.out, text.Printable(d.Name))

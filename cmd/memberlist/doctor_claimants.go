@@ -14,20 +14,21 @@ import (
 	"sync"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // claimantSet collects the claimants in all lists that doctor fetches.
 type claimantSet struct {
 	mu      sync.Mutex
-	pending map[claimant]bool // the claimants that were added since the last call to take
+	pending map[client.Claimant]bool // the claimants that were added since the last call to take
 }
 
-func (s *claimantSet) add(claimants []claimant) {
+func (s *claimantSet) add(claimants []client.Claimant) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending == nil {
-		s.pending = make(map[claimant]bool)
+		s.pending = make(map[client.Claimant]bool)
 	}
 	for _, other := range claimants {
 		s.pending[other] = true
@@ -35,11 +36,11 @@ func (s *claimantSet) add(claimants []claimant) {
 }
 
 // take empties the set, and returns its claimants in order.
-func (s *claimantSet) take() []claimant {
+func (s *claimantSet) take() []client.Claimant {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	taken := slices.SortedFunc(maps.Keys(s.pending), func(a, b claimant) int {
-		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Addr, b.Addr), cmp.Compare(a.memberAddr, b.memberAddr))
+	taken := slices.SortedFunc(maps.Keys(s.pending), func(a, b client.Claimant) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Addr, b.Addr), cmp.Compare(a.MemberAddr, b.MemberAddr))
 	})
 	clear(s.pending)
 	return taken
@@ -69,12 +70,12 @@ func (p *checkedClaimant) isDuplicate() bool {
 
 // examineClaimants checks up to maxClaimants of the claimants, and stores the results in pass. The
 // lists that it fetches can name further claimants, which it checks too.
-func (c *command) examineClaimants(ctx context.Context, pinger pinger, pass *passResult, claimants *claimantSet) error {
-	e := c.newExamination(pinger, c.timeout, claimants)
+func (c *command) examineClaimants(ctx context.Context, pinger *client.Pinger, pass *passResult, claimants *claimantSet) error {
+	e := c.newExamination(pinger, c.options.Timeout, claimants)
 	plan := newClaimantPlan(pass)
 	for {
 		batch := plan.add(claimants.take())
-		if space := maxClaimants - len(pass.claimants); len(batch) > space {
+		if space := client.MaxClaimants - len(pass.claimants); len(batch) > space {
 			c.random.Shuffle(len(batch), func(i, j int) { batch[i], batch[j] = batch[j], batch[i] })
 			pass.numSkippedClaimants += len(batch) - space
 			batch = batch[:space]
@@ -82,7 +83,7 @@ func (c *command) examineClaimants(ctx context.Context, pinger pinger, pass *pas
 		if len(batch) == 0 {
 			break
 		}
-		c.progress("Checking %s, for up to %v…", text.Count(len(batch), "possible duplicate"), c.timeout)
+		c.progress(fmt.Sprintf("Checking %s, for up to %v…", text.Count(len(batch), "possible duplicate"), c.options.Timeout))
 		checks := plan.checksFor(batch)
 		e.examineAll(ctx, checks)
 		if err := cmp.Or(ctx.Err(), lackOfDescriptors(checks)); err != nil {
@@ -136,10 +137,10 @@ func newClaimantPlan(pass *passResult) *claimantPlan {
 
 // add returns the checks that the claimants call for. The lists can disagree on which of two
 // processes is the member, so it considers both addresses.
-func (plan *claimantPlan) add(claimants []claimant) (added []*checkedClaimant) {
+func (plan *claimantPlan) add(claimants []client.Claimant) (added []*checkedClaimant) {
 	for _, other := range claimants {
 		member := plan.memberOf(other)
-		for _, addr := range []string{other.Addr, other.memberAddr} {
+		for _, addr := range []string{other.Addr, other.MemberAddr} {
 			if at := [2]string{other.Name, addr}; !plan.isPlanned[at] && addr != member.Addr {
 				plan.isPlanned[at] = true
 				added = append(added, &checkedClaimant{checkedNode: member.atAddr(addr), member: member})
@@ -151,11 +152,11 @@ func (plan *claimantPlan) add(claimants []claimant) (added []*checkedClaimant) {
 
 // memberOf returns the check of the member that has a claimant's name. For a member outside the
 // sample, it prefers the address in a seed's list, because the claimant's record may be older.
-func (plan *claimantPlan) memberOf(other claimant) *checkedNode {
+func (plan *claimantPlan) memberOf(other client.Claimant) *checkedNode {
 	if member := plan.members[other.Name]; member != nil {
 		return member
 	}
-	member := &checkedNode{nodeInfo: nodeInfo{Name: other.Name, Addr: other.memberAddr}}
+	member := &checkedNode{nodeInfo: nodeInfo{Name: other.Name, Addr: other.MemberAddr}}
 	member.node.Name = other.Name
 	for _, seed := range plan.seeds {
 		if _, addr, listed := seed.list.get(other.Name); listed {
@@ -189,7 +190,7 @@ func (p *checkedClaimant) classify(seeds []*checkedNode) claimantStatus {
 		return claimantRunning
 	case p.mayBeElsewhere: // the response, or the lack of one, came from this host
 		return claimantUnknown
-	case p.err == nil, isRefused(p.err), errors.As(p.err, new(*memberlist.UnknownProtocolError)):
+	case p.err == nil, client.IsRefused(p.err), errors.As(p.err, new(*memberlist.UnknownProtocolError)):
 		return claimantStopped
 	case errors.As(p.err, new(x509.HostnameError)):
 		// Nodes need not verify names, so the certificate alone does not rule out the claimant.
@@ -209,7 +210,7 @@ func isCredentialError(err error) bool {
 	if errors.Is(err, memberlist.ErrEncrypted) || errors.Is(err, memberlist.ErrNotEncrypted) {
 		return !errors.As(err, new(*memberlist.RemoteError))
 	}
-	return errors.Is(err, memberlist.ErrDecrypt) || handshakeFaultOf(err) != handshakeNoFault
+	return errors.Is(err, memberlist.ErrDecrypt) || client.HandshakeFaultOf(err) != client.HandshakeNoFault
 }
 
 // hasLiveMemberAt reports whether a seed lists some member as alive at addr.
@@ -229,26 +230,26 @@ func findDuplicates(pass *passResult) []finding {
 	findings := []finding{}
 	for _, p := range pass.claimants {
 		if p.isDuplicate() {
-			sentence, advice := p.describe(pass.nodes)
-			findings = append(findings, finding{Kind: findingName, Nodes: []string{p.Name}, Text: sentence, Advice: advice})
+			sentence, remedy := p.describe(pass.nodes)
+			findings = append(findings, finding{Kind: findingName, Nodes: []string{p.Name}, Text: sentence, Advice: remedy})
 		}
 	}
 	return findings
 }
 
 // describe words the finding for a claimant that is running.
-func (p *checkedClaimant) describe(nodes []*checkedNode) (sentence, advice string) {
-	sentence, advice = describeDuplicate(p.Name, p.member.Addr, p.Addr, nodes)
-	advice += " If one is meant to replace the other, stop the old one instead."
+func (p *checkedClaimant) describe(nodes []*checkedNode) (sentence, remedy string) {
+	sentence, remedy = describeDuplicate(p.Name, p.member.Addr, p.Addr, nodes)
+	remedy += " If one is meant to replace the other, stop the old one instead."
 	if p.member.isAbsent() {
 		sentence = fmt.Sprintf("%s does not respond at %s, where it is listed. Another process has its name, at %s.", p.Name, p.member.Addr, p.Addr)
-		advice = movedAdvice
+		remedy = movedAdvice
 	}
 	if p.status == claimantRejecting {
 		sentence += fmt.Sprintf(" The node at %s did not confirm its name: %s.", p.Addr, p.reason())
-		advice = "Check the name of the node at " + p.Addr + " first. " + advice
+		remedy = "Check the name of the node at " + p.Addr + " first. " + remedy
 	}
-	return sentence, advice
+	return sentence, remedy
 }
 
 // recordLifetime explains how the record of a claimant shows whether a duplicate is running.

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 // doctorReport is the JSON output of doctor.
@@ -302,7 +303,7 @@ func TestDoctorDoesNotCallSecondAddressOfMemberDuplicate(t *testing.T) {
 }
 
 func TestDoctorLimitsClaimantsThatItContacts(t *testing.T) {
-	for _, numClaimants := range []int{maxClaimants, maxClaimants + 1} {
+	for _, numClaimants := range []int{client.MaxClaimants, client.MaxClaimants + 1} {
 		inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 			list := []record{{"x", addrOf(n.startNode("x"))}}
 			for i := range numClaimants {
@@ -311,8 +312,8 @@ func TestDoctorLimitsClaimantsThatItContacts(t *testing.T) {
 			var mu sync.Mutex
 			contacted := make(map[string]bool)
 			env := n.environment()
-			dial := env.dial
-			env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			dial := env.Dial
+			env.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				mu.Lock()
 				if strings.HasPrefix(addr, "127.0.0.2:") {
 					contacted[addr] = true
@@ -321,9 +322,9 @@ func TestDoctorLimitsClaimantsThatItContacts(t *testing.T) {
 				return dial(ctx, addr)
 			}
 			report := reportIn(t, env, n.serveLists(list))
-			require.Len(t, contacted, maxClaimants)
+			require.Len(t, contacted, client.MaxClaimants)
 			require.Empty(t, report.Findings)
-			require.Equal(t, numClaimants > maxClaimants, strings.Contains(fmt.Sprint(report.Notes), "checks only 256, which is its limit"))
+			require.Equal(t, numClaimants > client.MaxClaimants, strings.Contains(fmt.Sprint(report.Notes), "checks only 256, which is its limit"))
 		})
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"slices"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/advice"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
@@ -58,13 +60,13 @@ func newNodeDiagnosis(p *checkedNode, nodes []*checkedNode) *nodeDiagnosis {
 }
 
 // report returns a finding about the node. It appends the node's accusers to the text.
-func (d *nodeDiagnosis) report(kind, sentence, advice string) *finding {
-	return &finding{Kind: kind, Nodes: []string{d.Name}, Text: text.Sentences(sentence, d.accusation), Advice: advice}
+func (d *nodeDiagnosis) report(kind, sentence, remedy string) *finding {
+	return &finding{Kind: kind, Nodes: []string{d.Name}, Text: text.Sentences(sentence, d.accusation), Advice: remedy}
 }
 
 // reportRemovable is like report for a member that may be gone for good.
-func (d *nodeDiagnosis) reportRemovable(kind, sentence, advice string) *finding {
-	f := d.report(kind, sentence, advice)
+func (d *nodeDiagnosis) reportRemovable(kind, sentence, remedy string) *finding {
+	f := d.report(kind, sentence, remedy)
 	f.remove = d.checkedNode
 	return f
 }
@@ -80,11 +82,11 @@ func (d *nodeDiagnosis) checkAddress(isSilent bool) *finding {
 			d.unadvertisedAdvice(d.nodes))
 	case d.mayBeElsewhere && (d.isShadowed || d.presentsCertOfPeer(d.nodes)):
 		return d.reportRemovable(findingAddress, advertises+", which other hosts cannot reach. On this host, another node responds there.",
-			localAddressAdvice(d.Name))
+			advice.LocalAddress(d.Name))
 	case d.isAccusedForAddress(d.nodes):
-		return d.report(findingAddress, advertises+", which other hosts cannot reach.", localAddressAdvice(d.Name))
+		return d.report(findingAddress, advertises+", which other hosts cannot reach.", advice.LocalAddress(d.Name))
 	case isSilent && d.node.Name != "" && d.isLocal() && slices.ContainsFunc(d.nodes, respondsAtRoutableAddr):
-		return d.report(findingSilent, d.silenceText(), "Other hosts cannot reach that address. "+localAddressAdvice(d.Name))
+		return d.report(findingSilent, d.silenceText(), "Other hosts cannot reach that address. "+advice.LocalAddress(d.Name))
 	case d.isShadowed:
 		return d.reportRemovable(findingAddress, advertises+", but another node responds there.",
 			"If "+d.Name+" is still running, set its Config.AdvertiseAddr and AdvertisePort to an address that no other host has.")
@@ -112,13 +114,13 @@ func (d *nodeDiagnosis) checkCertificate() *finding {
 		return d.reportCertificateName()
 	case errors.As(d.err, new(x509.UnknownAuthorityError)):
 		return d.report(findingCertificate, d.who+" presents a certificate from an unknown CA: "+d.reason()+".",
-			d.adviceIfAtFault(badCertificateAdvice, "its certificate, or the file in -tls-ca, which must hold both CAs while the CA is being replaced"))
-	case isProtocolAlert(d.err):
+			d.adviceIfAtFault(advice.BadCertificate, "its certificate, or the file in -tls-ca, which must hold both CAs while the CA is being replaced"))
+	case client.IsProtocolAlert(d.err):
 		return d.report(findingCertificate, d.who+" does not accept this program's ALPN protocol: "+d.reason()+".",
 			"If it is a node, check NextProtos in its tls.Config. Otherwise another server has taken over its address.")
-	case isTLSAlert(d.err):
+	case client.IsTLSAlert(d.err):
 		return d.report(findingCertificate, d.who+" does not accept this program's certificate: "+d.reason()+".",
-			d.adviceIfAtFault(badVerifierAdvice, "its CA file or clock, or the certificate in -tls-cert"))
+			d.adviceIfAtFault(advice.BadVerifier, "its CA file or clock, or the certificate in -tls-cert"))
 	}
 	return nil
 }
@@ -127,11 +129,11 @@ func (d *nodeDiagnosis) checkCertificate() *finding {
 func (d *nodeDiagnosis) reportCertificateName() *finding {
 	sentence := d.who + " presents a certificate for a different name: " + d.reason() + "."
 	switch {
-	case d.transport != transportStandard:
-		return d.report(findingCertificate, sentence, unknownSide+": its certificate, or the name that this command expects, which -tls-name sets.")
+	case d.transport != client.TransportStandard:
+		return d.report(findingCertificate, sentence, advice.UnknownSide+": its certificate, or the name that this command expects, which -tls-name sets.")
 	case d.isAccepted:
 		return d.report(findingCertificate, sentence,
-			unknownSide+", because it is listed as alive. If all nodes' certificates share a name, set -tls-name. "+
+			advice.UnknownSide+", because it is listed as alive. If all nodes' certificates share a name, set -tls-name. "+
 				"If nodes are verified by their own names, give it a certificate for its name. "+
 				"If they are verified in another way, such as by a SPIFFE ID, set -tls-any-name.")
 	}
@@ -141,11 +143,11 @@ func (d *nodeDiagnosis) reportCertificateName() *finding {
 
 // adviceIfAtFault returns advice, in the notation of wordings, if the journals confirm that the
 // member is at fault. Otherwise it names the possible causes.
-func (p *checkedNode) adviceIfAtFault(advice, causes string) string {
+func (p *checkedNode) adviceIfAtFault(remedy, causes string) string {
 	if p.isAtFault {
-		return text.Inflect(advice, []string{p.Name})
+		return text.Inflect(remedy, []string{p.Name})
 	}
-	return unknownSide + ": " + causes + "."
+	return advice.UnknownSide + ": " + causes + "."
 }
 
 // checkKeyAndLabel checks whether the node's keys or label differ from this command's.
@@ -153,17 +155,17 @@ func (d *nodeDiagnosis) checkKeyAndLabel() *finding {
 	mayHaveOtherLabel := errors.Is(d.err, memberlist.ErrLabelMismatch) && d.noAck // an ack needs the right label
 	switch {
 	case errors.Is(d.err, memberlist.ErrDecrypt), errors.Is(d.err, memberlist.ErrEncrypted), errors.Is(d.err, memberlist.ErrNotEncrypted):
-		advice := "Give " + d.Name + " the same keys as the other members."
+		remedy := "Give " + d.Name + " the same keys as the other members."
 		if d.isAccepted {
-			advice = unknownSide + ", because it is listed as alive. During a key rotation, give this command all keys with -key-file."
+			remedy = advice.UnknownSide + ", because it is listed as alive. During a key rotation, give this command all keys with -key-file."
 		}
-		return d.report(findingKeys, d.who+" does not accept the key: "+d.reason()+".", advice)
+		return d.report(findingKeys, d.who+" does not accept the key: "+d.reason()+".", remedy)
 	case mayHaveOtherLabel && d.usesTLS:
 		return d.report(findingLabel, d.who+" may have a different label, or reject this program's certificate: "+d.reason()+".",
-			unknownSide+". Its log has the reason; the certificate in -tls-cert may be revoked. "+tunnelHint+" "+delayHint(d.err))
+			advice.UnknownSide+". Its log has the reason; the certificate in -tls-cert may be revoked. "+advice.Tunnel+" "+advice.ForDelay(d.err))
 	case mayHaveOtherLabel:
 		return d.report(findingLabel, d.who+" may have a different label: "+d.reason()+".",
-			"Check that "+d.Name+" has the same Config.Label as the other members. "+tunnelHint+" "+delayHint(d.err))
+			"Check that "+d.Name+" has the same Config.Label as the other members. "+advice.Tunnel+" "+advice.ForDelay(d.err))
 	}
 	return nil
 }
@@ -172,18 +174,18 @@ func (d *nodeDiagnosis) checkKeyAndLabel() *finding {
 func (d *nodeDiagnosis) checkSilence() *finding {
 	switch {
 	case d.err != nil && d.noAck:
-		advice, remove := d.adviceForUnresponsive(d.nodes)
-		f := d.report(findingSilent, d.silenceText(), advice)
+		remedy, remove := d.adviceForUnresponsive(d.nodes)
+		f := d.report(findingSilent, d.silenceText(), remedy)
 		f.remove = remove
 		return f
 	case d.noAck && d.pingsOnStreams:
-		return d.report(findingPackets, d.who+" returns its member list, but does not ack pings.", logAdvice)
+		return d.report(findingPackets, d.who+" returns its member list, but does not ack pings.", advice.CheckLog)
 	case d.noAck && d.usesTLS:
-		return d.report(findingPackets, d.who+" responds on TLS streams, but its acks to packets did not arrive.", tlsPacketAdvice)
+		return d.report(findingPackets, d.who+" responds on TLS streams, but its acks to packets did not arrive.", advice.MissingTLSAck)
 	case d.noAck:
-		return d.report(findingUDP, d.who+" responds over TCP but not over UDP.", text.Sentences(blockedPortAdvice("UDP"), retryAdvice))
+		return d.report(findingUDP, d.who+" responds over TCP but not over UDP.", text.Sentences(advice.BlockedPort("UDP"), advice.Retry))
 	case d.err != nil:
-		return d.report(findingTCP, d.who+" acks pings, but does not return its member list: "+d.reason()+".", d.adviceForFailedStream())
+		return d.report(findingTCP, d.who+" acks pings, but does not return its member list: "+d.reason()+".", advice.ForFailedStream(d.failure()))
 	}
 	return nil
 }

@@ -12,6 +12,12 @@ import (
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
+// keygenOutput is the JSON output of keygen.
+type keygenOutput struct {
+	Key     string `json:"key"`
+	Version int    `json:"version"`
+}
+
 func (c *command) keygen(_ context.Context, args []string) (int, error) {
 	size := c.flags.Int("size", 32, "key length in `bytes`: 16, 24 or 32")
 	if _, err := c.parse(args, 0, 0); err != nil {
@@ -29,7 +35,7 @@ func (c *command) keygen(_ context.Context, args []string) (int, error) {
 	}
 	encoded := base64.StdEncoding.EncodeToString(key)
 	if c.json {
-		return exitOK, text.WriteJSONLine(c.out, map[string]any{"version": text.JSONVersion, "key": encoded})
+		return exitOK, text.WriteJSONLine(c.out, keygenOutput{Key: encoded, Version: text.JSONVersion})
 	}
 	_, err := fmt.Fprintln(c.out, encoded)
 	return exitOK, err

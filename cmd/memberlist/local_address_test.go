@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/advice"
 )
 
 // atIP makes a node advertise the given IP address with its own port.
@@ -58,13 +59,13 @@ func (n *testNetwork) requireAddressBlamed(seed *memberlist.Memberlist, addr, ki
 	require.Equal(n.t, []string{"x"}, f.Nodes)
 	require.Contains(n.t, f.Text, addr)
 	require.Contains(n.t, f.Text+f.Advice, "ther hosts cannot reach")
-	require.Contains(n.t, f.Advice, localAddressAdvice("x"))
+	require.Contains(n.t, f.Advice, advice.LocalAddress("x"))
 
 	incidents := n.runWhy(seed.LocalNode().Address())
 	require.NotEmpty(n.t, incidents)
 	for _, found := range incidents {
 		require.Contains(n.t, found.Text, "x advertises "+addr+", which other hosts cannot reach.")
-		require.Contains(n.t, found.Advice, localAddressAdvice("x"))
+		require.Contains(n.t, found.Advice, advice.LocalAddress("x"))
 		require.Equal(n.t, "unknown", found.Kind)
 		require.Equal(n.t, []string{"x"}, found.Nodes)
 	}

@@ -6,19 +6,13 @@ package main
 import (
 	"bufio"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"flag"
 	"io"
 	"log"
-	"math/big"
 	"net"
 	"net/http"
 	"os"
@@ -28,13 +22,13 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/testcert"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
@@ -221,37 +215,6 @@ func TestHintForWebServerPort(t *testing.T) {
 	})
 }
 
-// pemFiles writes a self-signed certificate and its key, and returns their paths. The certificate
-// is its own CA, so ca and cert are the same file.
-func pemFiles(t *testing.T) (ca, cert, key string) {
-	t.Helper()
-	return pemFilesValidFor(t, time.Hour)
-}
-
-// pemFilesValidFor is pemFiles for a certificate that expires after the given time.
-func pemFilesValidFor(t *testing.T, validity time.Duration) (ca, cert, key string) {
-	t.Helper()
-	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(validity), IsCA: true, BasicConstraintsValid: true,
-		KeyUsage:    x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, DNSNames: []string{"node", "other"},
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
-	require.NoError(t, err)
-	secret, err := x509.MarshalPKCS8PrivateKey(private)
-	require.NoError(t, err)
-	dir := t.TempDir()
-	write := func(name, kind string, content []byte) string {
-		path := filepath.Join(dir, name)
-		require.NoError(t, os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: content}), 0o600))
-		return path
-	}
-	cert = write("cert.pem", "CERTIFICATE", der)
-	return cert, cert, write("key.pem", "PRIVATE KEY", secret)
-}
-
 // startTLSNode starts a node with a TLS transport and a certificate for its name.
 func startTLSNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
 	t.Helper()
@@ -268,7 +231,7 @@ func startTLSNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
 // An agent can join a cluster that uses TLS, and ping reaches its nodes.
 func TestAgentAndPingOverTLS(t *testing.T) {
 	t.Parallel()
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	m := startTLSNode(t, ca, cert, key)
 	addr := m.LocalNode().Address()
 	flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
@@ -293,7 +256,7 @@ func TestTLSFilesAreReadOnce(t *testing.T) {
 	skipOnWindows(t, "/dev/fd")
 	_, err := os.Stat("/dev/fd")
 	skipIfUnavailable(t, "/dev/fd", err)
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	a := startTLSNode(t, ca, cert, key)
 	text, err := os.ReadFile(ca)
 	require.NoError(t, err)
@@ -314,7 +277,7 @@ func TestTLSFilesAreReadOnce(t *testing.T) {
 // Given the TLS files, peek reads the member list of a node that uses TLS.
 func TestPeekOverTLS(t *testing.T) {
 	t.Parallel()
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	m := startTLSNode(t, ca, cert, key)
 	addr := m.LocalNode().Address()
 	flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, "-tls-name", "node"}
@@ -484,13 +447,13 @@ func TestTimeoutFlagParsing(t *testing.T) {
 		c.clusterFlags()
 		_, err := c.parse([]string{"-timeout", text}, 0, 0)
 		require.NoError(t, err)
-		require.Equal(t, want, c.timeout, text)
+		require.Equal(t, want, c.options.Timeout, text)
 	}
 }
 
 // Addresses in -join get the default port, regardless of the agent's own port.
 func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
-	got, err := parseTargets("127.0.0.1, web/10.0.0.5:80,fd00::1")
+	got, err := parseSeeds("127.0.0.1, web/10.0.0.5:80,fd00::1")
 	require.NoError(t, err)
 	require.Equal(t, []string{"127.0.0.1:7946", "web/10.0.0.5:80", "[fd00::1]:7946"}, got)
 	for list, want := range map[string][]string{
@@ -500,11 +463,11 @@ func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 		"dns+kv dnssrv+_a._b.c web/DNSSRVNOA+kv:80": {"kv:7946", "dnssrv+_a._b.c", "web/DNSSRVNOA+kv:80"},
 		"": nil,
 	} {
-		got, err := parseTargets(list)
+		got, err := parseSeeds(list)
 		require.NoError(t, err, list)
 		require.Equal(t, want, got)
 	}
-	_, err = parseTargets(",") // "$SEEDS," with SEEDS unset
+	_, err = parseSeeds(",") // "$SEEDS," with SEEDS unset
 	require.ErrorContains(t, err, "an unset variable")
 }
 
@@ -518,24 +481,6 @@ func TestKeyFileCanBePipe(t *testing.T) {
 		run.Stdin = strings.NewReader("30313233343536373839616263646566\n")
 		out, err := run.CombinedOutput()
 		require.NoError(t, err, string(out))
-	}
-}
-
-// The pinger does not need a routable address, even with TLS, so it works on a host without a
-// network.
-func TestPingDoesNotAdvertiseAddress(t *testing.T) {
-	t.Parallel()
-	ca, cert, key := pemFiles(t)
-	for _, args := range [][]string{nil, {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}} {
-		c := &command{environment: hostEnvironment(), flags: flag.NewFlagSet("ping", flag.ContinueOnError)}
-		c.loadTLS = sync.OnceValues(c.readTLS)
-		c.clusterFlags()
-		_, err := c.parse(args, 0, 0)
-		require.NoError(t, err)
-		m, err := c.newPinger("node")
-		require.NoError(t, err)
-		require.True(t, m.LocalNode().Addr.IsUnspecified())
-		require.NoError(t, m.Shutdown())
 	}
 }
 
@@ -607,23 +552,6 @@ func TestPingExplainsMissingAck(t *testing.T) {
 	})
 }
 
-// The test skips the ping itself, which would have to time out in real time.
-func TestPingExplainsTLSOnOneSide(t *testing.T) {
-	t.Parallel()
-	ca, cert, key := pemFiles(t)
-	for want, args := range map[string][]string{
-		"it speaks TLS":               {startTLSNode(t, ca, cert, key).LocalNode().Address()},
-		"the node does not speak TLS": {"-tls-ca", ca, startNode(t, "plain").LocalNode().Address()},
-	} {
-		c := &command{environment: hostEnvironment(), flags: flag.NewFlagSet("ping", flag.ContinueOnError)}
-		c.loadTLS = c.readTLS
-		c.clusterFlags()
-		addrs, err := c.parse(append(args, "-timeout", generousTimeout.String()), 1, 1)
-		require.NoError(t, err)
-		require.Contains(t, c.explainNoAck(t.Context(), nil, addrs[0], nil), want)
-	}
-}
-
 func TestKeygen(t *testing.T) {
 	t.Parallel()
 	out, _, status := runCLI(t, "keygen", "-size", "16")
@@ -670,7 +598,7 @@ func TestAgentAndWatch(t *testing.T) {
 // traffic is plaintext.
 func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 	t.Parallel()
-	ca, cert, private := pemFiles(t)
+	ca, cert, private := testcert.Write(t)
 	for _, test := range []struct {
 		env, args []string
 		warns     bool
@@ -752,7 +680,7 @@ func TestAgentReportsFailedJoinOnOneLine(t *testing.T) {
 	require.Equal(t, exitError, status)
 	require.Regexp(t, `(?m)^memberlist agent: failed to join `+addr+`: .*encryption is not configured$`, stderr)
 
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	_, stderr, _ = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-join", startTLSNode(t, ca, cert, key).LocalNode().Address())
 	require.Contains(t, stderr, ": set -tls-ca, -tls-cert and -tls-key\n")
 }

@@ -1,6 +1,6 @@
 package main
 
-// This file implements the members command, which fetches, filters and prints a member list.
+// This file implements the members command, and the filters and the table that diff and watch use too.
 
 import (
 	"context"
@@ -11,9 +11,48 @@ import (
 	"strings"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/serf"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
+
+// membersOutput is the JSON output of members.
+type membersOutput struct {
+	Addr           string         `json:"addr"`
+	Claimants      []claimantInfo `json:"claimants"`
+	Nodes          []nodeInfo     `json:"nodes"`
+	UserStateBytes int            `json:"user_state_bytes"`
+	Version        int            `json:"version"`
+}
+
+func (c *command) members(ctx context.Context, args []string) (int, error) {
+	c.clusterFlags()
+	selection := c.filterFlags()
+	target, _, err := c.parseTarget(ctx, args, 1)
+	if err != nil {
+		return 0, err
+	}
+	wanted, err := selection.compile()
+	if err != nil {
+		return 0, err
+	}
+	list, err := c.client.List(ctx, target)
+	if err != nil {
+		return 0, err
+	}
+	nodes := wanted.nodesOf(list)
+	status := exitOK
+	if slices.ContainsFunc(nodes, func(n nodeInfo) bool { return n.State == "suspect" || n.State == "dead" }) {
+		status = exitProblem
+	}
+	claimants := claimantsOf(nodes, list)
+	if c.json {
+		return status, text.WriteJSON(c.out, membersOutput{
+			Addr: list.Addr, Claimants: claimants, Nodes: nodes, UserStateBytes: list.UserStateLen, Version: text.JSONVersion,
+		})
+	}
+	return status, c.printNodes(nodes, claimants)
+}
 
 // nodeInfo is the output for one node.
 type nodeInfo struct {
@@ -32,91 +71,90 @@ func newNodeInfo(n *memberlist.NodeState) nodeInfo {
 }
 
 // describe returns the node's state, address, incarnation and metadata as text.
-func (l nodeInfo) describe() string {
-	return fmt.Sprintf("%s at %s, incarnation %d, meta %q", l.State, l.Addr, l.Incarnation, l.Meta)
+func (n nodeInfo) describe() string {
+	return fmt.Sprintf("%s at %s, incarnation %d, meta %q", n.State, n.Addr, n.Incarnation, n.Meta)
 }
 
-// filter selects nodes by the flags -state and -name.
-type filter struct{ state, name string }
-
-func (c *command) filterFlags() *filter {
-	f := new(filter)
-	c.flags.StringVar(&f.state, "state", "", "show only nodes in these comma-separated `states`: alive, suspect, dead, left")
-	c.flags.StringVar(&f.name, "name", "", "show only nodes whose name matches this `regexp`")
-	return f
+// claimantInfo is the output for one client.Claimant.
+type claimantInfo struct {
+	Name string `json:"name"`
+	Addr string `json:"addr"`
 }
 
-// selector returns a function that reports whether a node is selected.
-func (f *filter) selector() (func(nodeInfo) bool, error) {
-	name, err := regexp.Compile(f.name)
+// claimantsOf returns the list's claimants to the names of the given nodes.
+func claimantsOf(nodes []nodeInfo, list *client.List) []claimantInfo {
+	isGiven := make(map[string]bool)
+	for _, n := range nodes {
+		isGiven[n.Name] = true
+	}
+	selected := []claimantInfo{}
+	for _, other := range list.Claimants {
+		if isGiven[other.Name] {
+			selected = append(selected, claimantInfo{Name: other.Name, Addr: other.Addr})
+		}
+	}
+	return selected
+}
+
+// filterValues holds the values of the flags -state and -name.
+type filterValues struct{ state, name string }
+
+func (c *command) filterFlags() *filterValues {
+	v := new(filterValues)
+	c.flags.StringVar(&v.state, "state", "", "show only nodes in these comma-separated `states`: alive, suspect, dead, left")
+	c.flags.StringVar(&v.name, "name", "", "show only nodes whose name matches this `regexp`")
+	return v
+}
+
+// filter selects nodes by name and state.
+type filter struct {
+	name   *regexp.Regexp
+	states []string // empty to select all states
+}
+
+func (v *filterValues) compile() (*filter, error) {
+	name, err := regexp.Compile(v.name)
 	if err != nil {
 		return nil, fmt.Errorf("-name: %w", err)
 	}
-	states := strings.FieldsFunc(strings.ToLower(f.state), func(r rune) bool { return r == ',' || r == ' ' })
+	states := strings.FieldsFunc(strings.ToLower(v.state), func(r rune) bool { return r == ',' || r == ' ' })
 	for _, state := range states {
 		if !slices.Contains([]string{"alive", "suspect", "dead", "left"}, state) {
 			return nil, fmt.Errorf("-state: unknown state %q; use alive, suspect, dead or left", state)
 		}
 	}
-	return func(l nodeInfo) bool {
-		return name.MatchString(l.Name) && (len(states) == 0 || slices.Contains(states, l.State))
-	}, nil
+	return &filter{name: name, states: states}, nil
 }
 
-// list fetches a node's member list. It returns the selected nodes and the complete result.
-func (c *command) list(ctx context.Context, addr string, wanted func(nodeInfo) bool) ([]nodeInfo, *memberList, error) {
-	found, err := c.peek(ctx, addr)
-	if err != nil {
-		return nil, nil, err
-	}
-	lines := []nodeInfo{}
-	for i := range found.Nodes {
-		if l := newNodeInfo(&found.Nodes[i]); wanted(l) {
-			lines = append(lines, l)
+// nodesOf returns the selected nodes of a member list.
+func (f *filter) nodesOf(list *client.List) []nodeInfo {
+	selected := []nodeInfo{}
+	for i := range list.Nodes {
+		n := newNodeInfo(&list.Nodes[i])
+		hasState := len(f.states) == 0 || slices.Contains(f.states, n.State)
+		if hasState && f.name.MatchString(n.Name) {
+			selected = append(selected, n)
 		}
 	}
-	return lines, found, nil
+	return selected
 }
 
 // printNodes prints a table of members, followed by their claimants.
-func (c *command) printNodes(lines []nodeInfo, claimants []claimant) error {
+func (c *command) printNodes(nodes []nodeInfo, claimants []claimantInfo) error {
 	rows := [][]string{{"NAME", "ADDRESS", c.colorize("STATE"), "INCARNATION", "PROTOCOL", "META"}}
-	for _, l := range lines {
+	for _, n := range nodes {
 		rows = append(rows, []string{
-			text.Printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), serf.FormatMeta(l.Meta),
+			text.Printable(n.Name), n.Addr, c.colorize(n.State),
+			strconv.Itoa(int(n.Incarnation)), strconv.Itoa(int(n.Protocol)), serf.FormatMeta(n.Meta),
 		})
 	}
-	if err := text.WriteTable(c.out, rows); err != nil {
+	if err := text.WriteTable(c.out, rows); err != nil || len(claimants) == 0 {
 		return err
 	}
-	c.printClaimants(claimants)
+	fmt.Fprintln(c.out)
+	for _, other := range claimants {
+		fmt.Fprintf(c.out, "A second process has recently used the name %s, at %s.\n", text.Printable(other.Name), other.Addr)
+	}
+	fmt.Fprintln(c.out, "To find out whether such a process is still running, run doctor.")
 	return nil
-}
-
-func (c *command) members(ctx context.Context, args []string) (int, error) {
-	c.clusterFlags()
-	selection := c.filterFlags()
-	addrs, err := c.parseFirstAddr(ctx, args, 1)
-	if err != nil {
-		return 0, err
-	}
-	wanted, err := selection.selector()
-	if err != nil {
-		return 0, err
-	}
-	lines, found, err := c.list(ctx, addrs[0], wanted)
-	if err != nil {
-		return 0, err
-	}
-	status := exitOK
-	if slices.ContainsFunc(lines, func(l nodeInfo) bool { return l.State == "suspect" || l.State == "dead" }) {
-		status = exitProblem
-	}
-	claimants := found.claimantsOf(lines)
-	if c.json {
-		return status, text.WriteJSON(c.out, map[string]any{
-			"version": text.JSONVersion, "addr": found.Addr, "nodes": lines, "claimants": claimants, "user_state_bytes": found.UserStateLen,
-		})
-	}
-	return status, c.printNodes(lines, claimants)
 }

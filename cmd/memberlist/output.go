@@ -1,6 +1,6 @@
 package main
 
-// This file formats output for terminals, pipes and JSON consumers.
+// This file adapts the output to its destination: a terminal, a pipe or a file.
 
 import (
 	"fmt"
@@ -26,9 +26,9 @@ func (o *errWriter) Write(b []byte) (int, error) {
 func (c *command) onTerminal() bool { return isTerminal(c.out) }
 
 // progress prints a progress message if standard error is a terminal.
-func (c *command) progress(format string, args ...any) {
+func (c *command) progress(message string) {
 	if isTerminal(c.errOut) {
-		fmt.Fprintf(c.errOut, format+"\n", args...)
+		fmt.Fprintln(c.errOut, message)
 	}
 }
 
@@ -46,7 +46,9 @@ func isTerminal(out io.Writer) bool {
 
 // colors maps states to terminal escape sequences. All sequences have the same length, so that
 // columns stay aligned.
-var colors = map[string]string{"STATE": "\x1b[39m", "alive": "\x1b[32m", "suspect": "\x1b[33m", "dead": "\x1b[31m", "left": "\x1b[90m"}
+var colors = map[string]string{
+	"STATE": "\x1b[39m", "alive": "\x1b[32m", "suspect": "\x1b[33m", "dead": "\x1b[31m", "left": "\x1b[90m",
+}
 
 // colorize returns a state in its color if the output is a terminal that should show colors.
 func (c *command) colorize(state string) string {

@@ -27,6 +27,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/testcert"
 )
 
 // testCA issues certificates, which all have the CA's own key.
@@ -37,7 +38,7 @@ type testCA struct {
 }
 
 func newTestCA(t *testing.T) *testCA {
-	file, _, keyFile := pemFiles(t)
+	file, _, keyFile := testcert.Write(t)
 	issuer, err := tls.LoadX509KeyPair(file, keyFile)
 	require.NoError(t, err)
 	return &testCA{t, file, keyFile, issuer}

@@ -61,12 +61,12 @@ func TestCommandsAcceptLookupPrefixes(t *testing.T) {
 	second := startNode(t, "second").LocalNode().Port
 	const stopped = 1 // the port of a node that is down
 	env := hostEnvironment()
-	env.resolver = startNameServer(t, stopped, first, second, 0)
-	env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+	env.Resolver = startNameServer(t, stopped, first, second, 0)
+	env.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		if strings.HasSuffix(addr, fmt.Sprint(":", stopped)) {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: net.ErrClosed}
 		}
-		return (&net.Dialer{Resolver: env.resolver}).DialContext(ctx, "tcp", addr)
+		return (&net.Dialer{Resolver: env.Resolver}).DialContext(ctx, "tcp", addr)
 	}
 	for _, test := range []struct {
 		addr, want string
@@ -87,7 +87,7 @@ func TestCommandsAcceptLookupPrefixes(t *testing.T) {
 	}
 
 	c := &command{environment: env, flags: flag.NewFlagSet("doctor", flag.ContinueOnError)}
-	addrs, _, err := c.parseAddrs(t.Context(), []string{"10.0.0.1", "dnssrv+kv.test."}, 1, 2)
+	addrs, _, err := c.parseTargets(t.Context(), []string{"10.0.0.1", "dnssrv+kv.test."}, 1)
 	require.NoError(t, err)
 	require.Equal(t, []string{"10.0.0.1", "pod.test.:1", fmt.Sprint("pod.test.:", first), fmt.Sprint("pod.test.:", second), "pod.test.:7946"}, addrs)
 }

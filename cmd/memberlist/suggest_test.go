@@ -16,6 +16,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/testcert"
 )
 
 func TestMembersAndPeekAreOneCommand(t *testing.T) {
@@ -67,7 +69,7 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 	key := base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "it's keys"), []byte(key), 0o600))
-	ca, cert, private := pemFiles(t)
+	ca, cert, private := testcert.Write(t)
 	tlsFlags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, "-tls-name", "node"}
 	keyFileFlags := []string{"-label", "-a\tb", "-key-file", filepath.Join(dir, "it's keys")}
 	code := regexp.MustCompile(`<code[^>]*>([^<]*)</code>`)

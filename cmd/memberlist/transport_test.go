@@ -26,11 +26,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/testcert"
 )
 
 // application is one way in which an application configures its transport.
 type application struct {
-	transport transportName
+	transport client.Transport
 	usesTLS   bool
 	lacksALPN bool // it speaks HTTP/2 over TLS without offering it
 	label     string
@@ -44,25 +46,25 @@ func (a application) String() string {
 // on the label, so by default each variant of ckit with TLS runs with only one label.
 func forEachApplication(t *testing.T, test func(t *testing.T, c *framedCluster)) {
 	applications := []application{
-		{transport: transportDskit},
-		{transport: transportDskit, label: "prod"},
-		{transport: transportDskit, usesTLS: true},
-		{transport: transportDskit, usesTLS: true, label: "prod"},
-		{transport: transportCkit},
-		{transport: transportCkit, label: "prod"},
-		{transport: transportCkit, usesTLS: true},
-		{transport: transportCkit, usesTLS: true, lacksALPN: true, label: "prod"},
-		{transport: transportAlertmanager, usesTLS: true},
-		{transport: transportAlertmanager, usesTLS: true, label: "prod"},
+		{transport: client.TransportDskit},
+		{transport: client.TransportDskit, label: "prod"},
+		{transport: client.TransportDskit, usesTLS: true},
+		{transport: client.TransportDskit, usesTLS: true, label: "prod"},
+		{transport: client.TransportCkit},
+		{transport: client.TransportCkit, label: "prod"},
+		{transport: client.TransportCkit, usesTLS: true},
+		{transport: client.TransportCkit, usesTLS: true, lacksALPN: true, label: "prod"},
+		{transport: client.TransportAlertmanager, usesTLS: true},
+		{transport: client.TransportAlertmanager, usesTLS: true, label: "prod"},
 	}
 	if *thorough {
 		applications = append(applications,
-			application{transport: transportCkit, usesTLS: true, label: "prod"},
-			application{transport: transportCkit, usesTLS: true, lacksALPN: true})
+			application{transport: client.TransportCkit, usesTLS: true, label: "prod"},
+			application{transport: client.TransportCkit, usesTLS: true, lacksALPN: true})
 	}
 	for _, a := range applications {
 		t.Run(a.String(), func(t *testing.T) {
-			if a.transport == transportCkit {
+			if a.transport == client.TransportCkit {
 				reserveHTTP2Server(t)
 			}
 			inVirtualTime(t, func(t *testing.T, n *testNetwork) { test(t, newFramedCluster(n, a)) })
@@ -98,12 +100,12 @@ type framedCluster struct {
 }
 
 func newFramedCluster(n *testNetwork, a application) *framedCluster {
-	ca, cert, key := pemFilesValidFor(n.t, 2*certExpiryWarning)
+	ca, cert, key := testcert.WriteValidFor(n.t, 2*certExpiryWarning)
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(n.t, err)
 	// The default key exchange, which includes ML-KEM, takes more CPU time.
 	config := &tls.Config{Certificates: []tls.Certificate{pair}, CurvePreferences: []tls.CurveID{tls.X25519}}
-	if a.transport == transportCkit && !a.lacksALPN {
+	if a.transport == client.TransportCkit && !a.lacksALPN {
 		config.NextProtos = []string{"h2"}
 	}
 	return &framedCluster{testNetwork: n, application: a, tlsConfig: config, tlsFlags: []string{"-tls-ca", ca}}
@@ -137,17 +139,17 @@ func (c *framedCluster) unwrap(conn net.Conn, serve func(io.ReadWriter)) {
 		conn = tls.Server(conn, c.tlsConfig)
 	}
 	switch c.transport {
-	case transportDskit:
+	case client.TransportDskit:
 		var kind [1]byte
 		if _, err := conn.Read(kind[:]); err == nil && kind[0] == 2 {
 			serve(conn)
 		}
-	case transportCkit:
+	case client.TransportCkit:
 		if c.lacksALPN {
 			conn = struct{ net.Conn }{conn} // net/http requires ALPN on a tls.Conn
 		}
 		serveCkit(conn, serve)
-	case transportAlertmanager:
+	case client.TransportAlertmanager:
 		var length uint32
 		record := bufio.NewReader(conn) // what it has read ahead is lost
 		if binary.Read(record, binary.LittleEndian, &length) == nil {
@@ -180,7 +182,7 @@ func serveCkit(conn net.Conn, serve func(io.ReadWriter)) {
 			serve(struct {
 				io.Reader
 				io.Writer
-			}{&chunkReader{src: r.Body}, longChunkWriter{w}})
+			}{&shortChunkReader{io.LimitedReader{R: r.Body}}, longChunkWriter{w}})
 		}),
 	}
 	server.Protocols.SetHTTP1(true)
@@ -207,6 +209,23 @@ func (l *singleConnListener) Accept() (net.Conn, error) {
 
 func (l *singleConnListener) Addr() net.Addr { return l.conn.LocalAddr() }
 func (l *singleConnListener) Close() error   { return nil }
+
+// shortChunkReader returns the data in chunks with a length of 2 bytes, which the commands send.
+type shortChunkReader struct{ io.LimitedReader }
+
+func (r *shortChunkReader) Read(b []byte) (int, error) {
+	for r.N == 0 {
+		var header [3]byte
+		if _, err := io.ReadFull(r.R, header[:]); err != nil {
+			return 0, err
+		}
+		if header[0] != 0xcc {
+			return 0, fmt.Errorf("a chunk begins with %#x", header[0])
+		}
+		r.N = int64(binary.BigEndian.Uint16(header[1:]))
+	}
+	return r.LimitedReader.Read(b)
+}
 
 // longChunkWriter sends each write as one chunk with a length of 4 bytes.
 type longChunkWriter struct{ http.ResponseWriter }
@@ -241,14 +260,14 @@ func (c *framedCluster) run(command string, flags []string, args ...string) (out
 // framedEnvironment returns an environment whose connections reach the nodes' framing.
 func (c *framedCluster) framedEnvironment() environment {
 	env := c.environment()
-	dial := env.dial
-	env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+	dial := env.Dial
+	env.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		if frontend, ok := c.frontends.Load(addr); ok {
 			addr = frontend.(string)
 		}
 		return dial(ctx, addr)
 	}
-	env.openPingTransport = func() (memberlist.NodeAwareTransport, error) {
+	env.OpenPingTransport = func() (memberlist.NodeAwareTransport, error) {
 		return mutedEndpoint{c.newEndpoint("operator")}, nil
 	}
 	return env
@@ -296,9 +315,9 @@ func TestTransportWithWrongFlagsIsHarmless(t *testing.T) {
 		addr := c.start("a").LocalNode().Address()
 		commands := []string{"members", "ping", "doctor"}
 		numCommands := 0
-		for _, name := range append([]string{""}, transportNames...) {
+		for _, name := range append([]string{""}, client.TransportNames()...) {
 			for _, assumed := range []application{{}, {usesTLS: true}, {label: "prod"}, {usesTLS: true, label: "prod"}} {
-				assumed.transport = transportName(name)
+				assumed.transport = client.Transport(name)
 				assumed.lacksALPN = c.lacksALPN // no flag depends on it
 				for _, keyFlags := range [][]string{nil, {"-key", key}} {
 					if assumed == c.application && keyFlags == nil {
@@ -325,11 +344,11 @@ func TestTransportWithWrongFlagsIsHarmless(t *testing.T) {
 // needs real sockets.
 func TestDoctorWithoutTransportFlagSparesAlertmanager(t *testing.T) {
 	t.Parallel()
-	ca, cert, key := pemFiles(t)
+	ca, cert, key := testcert.Write(t)
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(t, err)
 	c := &framedCluster{
-		application: application{transport: transportAlertmanager, usesTLS: true},
+		application: application{transport: client.TransportAlertmanager, usesTLS: true},
 		tlsConfig:   &tls.Config{Certificates: []tls.Certificate{pair}},
 	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -364,7 +383,7 @@ func TestTransportVerifiesCertificates(t *testing.T) {
 		out, status = c.run("doctor", flags, "-tls-name", "wrong", addr)
 		require.Equal(t, exitError, status)
 		require.Contains(t, out, "not wrong")
-		otherCA, _, _ := pemFiles(t)
+		otherCA, _, _ := testcert.Write(t)
 		out, status = c.run("members", flags, "-tls-ca", otherCA, addr)
 		require.Equal(t, exitError, status)
 		require.Contains(t, out, "unknown authority")

@@ -12,12 +12,21 @@ import (
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
+// versionOutput is the JSON output of version.
+type versionOutput struct {
+	Go       string `json:"go"`
+	Program  string `json:"program"`
+	Revision string `json:"revision"`
+	Version  int    `json:"version"`
+}
+
 func (c *command) version(_ context.Context, args []string) (int, error) {
 	if _, err := c.parse(args, 0, 0); err != nil {
 		return 0, err
 	}
 	info, _ := debug.ReadBuildInfo()
-	version, revision := "unknown", ""
+	version := "unknown"
+	revision := ""
 	if info != nil {
 		version = info.Main.Version
 		for _, s := range info.Settings {
@@ -27,8 +36,11 @@ func (c *command) version(_ context.Context, args []string) (int, error) {
 		}
 	}
 	if c.json {
-		return exitOK, text.WriteJSONLine(c.out, map[string]any{"version": text.JSONVersion, "program": version, "revision": revision, "go": runtime.Version()})
+		return exitOK, text.WriteJSONLine(c.out, versionOutput{
+			Go: runtime.Version(), Program: version, Revision: revision, Version: text.JSONVersion,
+		})
 	}
-	_, err := fmt.Fprintln(c.out, strings.Join(strings.Fields("memberlist "+version+" "+revision+" "+runtime.Version()), " "))
+	words := strings.Fields("memberlist " + version + " " + revision + " " + runtime.Version())
+	_, err := fmt.Fprintln(c.out, strings.Join(words, " "))
 	return exitOK, err
 }

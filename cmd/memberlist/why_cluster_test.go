@@ -24,6 +24,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 // faultyCluster is a cluster on an in-memory network that can drop packets and connections
@@ -244,11 +245,9 @@ func (c *faultyCluster) why(vantage int) ([]incident, error) {
 
 // runWhy runs the command on a node's host, or outside, and lets it query every member.
 func (c *faultyCluster) runWhy(vantage int, flags ...string) (out string, status int) {
-	env := environment{
-		dial:         func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) },
-		refusalDelay: c.refusalDelay,
-		random:       rand.New(rand.NewPCG(1, 2)),
-	}
+	env := environment{random: rand.New(rand.NewPCG(1, 2))}
+	env.Dial = func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) }
+	env.RefusalDelay = c.refusalDelay
 	var addr string
 	c.change(func() { addr = c.addrs[(vantage+len(c.addrs))%len(c.addrs)] })
 	timeout := time.Second + c.refusalDelay
@@ -540,7 +539,7 @@ func TestWhyFindsCrashesDespiteSlowRefusals(t *testing.T) {
 	for _, size := range []int{3, 6} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newFaultyCluster(t, size)
-			c.change(func() { c.refusalDelay = windowsRefusalDelay })
+			c.change(func() { c.refusalDelay = client.WindowsRefusalDelay })
 			exits(false, 0)(c, 2)
 			time.Sleep(25 * time.Second)
 			found, err := c.why(size - 1)

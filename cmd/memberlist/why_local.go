@@ -6,23 +6,23 @@ package main
 
 import (
 	"context"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 // classifyAddrs reports whether some member of a list has a routable address, and whether such an
 // address belongs to another host.
-func classifyAddrs(list *memberList) (hasRoutable, hasRemote bool) {
-	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
+func classifyAddrs(list *client.List) (hasRoutable, hasRemote bool) {
+	own := client.OwnAddrs()
 	for i := range list.Nodes {
-		if n := &list.Nodes[i]; n.State != memberlist.StateLeft && !isLocalAddr(n.Address()) {
+		if n := &list.Nodes[i]; n.State != memberlist.StateLeft && !client.IsLocalAddr(n.Address()) {
 			hasRoutable = true
-			hasRemote = hasRemote || !isAddrIn(n.Address(), own)
+			hasRemote = hasRemote || !own.HasRoutable(n.Address())
 		}
 	}
 	return hasRoutable, hasRemote
@@ -38,18 +38,18 @@ func (s *survey) discardForeignResponses(ctx context.Context) {
 	if len(doubtful) == 0 {
 		return
 	}
-	pinger, err := s.transportPinger()
+	pinger, err := s.client.NewPinger()
 	if err != nil { // with TLS, a ping needs a certificate, although a query may not
 		return
 	}
-	defer pinger.Shutdown()
-	ctx, cancel := context.WithTimeout(ctx, 2*pingInterval)
+	defer pinger.Close()
+	ctx, cancel := context.WithTimeout(ctx, 2*client.PingInterval)
 	defer cancel()
 	var pings sync.WaitGroup
 	for _, o := range doubtful {
 		pings.Go(func() {
 			at := netip.MustParseAddrPort(o.addr) // isLocalAddr has parsed it
-			if byName, byAddress := s.pingNode(ctx, pinger, o.name, udpAddr(at)); byAddress && !byName {
+			if acks := pinger.Identify(ctx, o.name, at); acks.ByAddress && !acks.ByName {
 				*o = observer{name: o.name, addr: o.addr, state: o.state, result: queryShadowed, handshake: o.handshake, mayBeElsewhere: true}
 			}
 		})
@@ -69,7 +69,7 @@ func (ev *evidence) isStranded(m *observer) bool {
 	}
 	switch m.result {
 	case queryShadowed: // a member whose certificate has a wrong name looks like another node
-		return m.handshake == handshakeNoFault || !ev.stayedAlive(m.name)
+		return m.handshake == client.HandshakeNoFault || !ev.stayedAlive(m.name)
 	case queryRefused, queryUnreachable, queryReplaced, queryOutOfReach:
 		return !ev.stayedAlive(m.name)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 // recentTakeover is how long after a takeover the former address is queried, even if the member
@@ -20,7 +21,7 @@ const recentTakeover = 5 * time.Minute
 // queryOtherProcesses queries the processes that can explain a member's outage: the claimant to the
 // name of a suspect member, and the process from which a member has taken over its name. isTaken
 // holds the addresses of the live members.
-func (s *survey) queryOtherProcesses(ctx context.Context, claimants []claimant, isTaken map[string]bool) {
+func (s *survey) queryOtherProcesses(ctx context.Context, claimants []client.Claimant, isTaken map[string]bool) {
 	claimedAt := make(map[string]string) // by name
 	for _, other := range claimants {
 		claimedAt[other.Name] = other.Addr
@@ -37,7 +38,7 @@ func (s *survey) queryOtherProcesses(ctx context.Context, claimants []claimant, 
 			addr = move.source
 		}
 		_, err := netip.ParseAddrPort(addr) // a journal can contain any text
-		if err == nil && !isTaken[addr] && len(others) < maxClaimants {
+		if err == nil && !isTaken[addr] && len(others) < client.MaxClaimants {
 			// It has usually stopped, so it gets the short timeout of a dead member.
 			m.otherProcess = &observer{name: m.name, addr: addr, state: memberlist.StateDead}
 			others = append(others, m.otherProcess)
@@ -62,7 +63,7 @@ func (s *survey) latestMoves() map[string]*journalEntry {
 
 // discardClaimantsJournals marks a dead member as replaced if a claimant has responded at its
 // address. A response does not name its sender, but a journal begins with its owner's start.
-func (s *survey) discardClaimantsJournals(claimants []claimant) {
+func (s *survey) discardClaimantsJournals(claimants []client.Claimant) {
 	isClaimed := make(map[string]bool) // by address
 	for _, other := range claimants {
 		isClaimed[other.Addr] = true

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/advice"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
@@ -39,14 +40,9 @@ const (
 const (
 	networkAdvice = "Check the network interface, switch port, routes and firewall of {its host|their hosts}, " +
 		"and {its log|their logs} for errors in sending."
-	udpAdvice = "Check that the firewalls along the path allow UDP on the memberlist port. " +
-		"If they do, check the nodes' logs for errors in sending, the addresses that they advertise, and the path's MTU. " + lossAdvice
-	tcpAdvice = "Check that the firewalls along the path allow TCP on the memberlist port. If they do, read the error in the " +
-		"logs of the connecting nodes, and look for a lack of file descriptors or an MTU black hole. " + lossAdvice
 	eitherSideAdvice = "One journal does not show whether the network failed, or the other members were down or stalled. " +
 		"Forward the port of another member, and run this command there."
-	eitherEnd  = "The fault may be at either end. "
-	lossAdvice = "Otherwise suspect packet loss or an overloaded host."
+	eitherEnd = "The fault may be at either end. "
 )
 
 // The sentences about rejected certificates, which doctor uses too.
@@ -54,13 +50,8 @@ const (
 	rejectedSummary  = "The {certificate|certificates} of WHO {was|were} rejected by PEERS"
 	rejectingSummary = "WHO rejected the certificate of PEERS"
 
-	unknownSide     = "The evidence does not show which side is wrong"
-	undecidedAdvice = unknownSide + ": a certificate may be revoked or invalid, or a rejecting node may have a wrong CA file or clock. " +
+	undecidedAdvice = advice.UnknownSide + ": a certificate may be revoked or invalid, or a rejecting node may have a wrong CA file or clock. " +
 		"Read the reason in the log of a rejecting node before you change anything."
-	badCertificateAdvice = "Members reject {its certificate|their certificates}, and so does this command, which accepts most others. " +
-		"Give {it a valid certificate|them valid certificates} from the cluster's CA."
-	badVerifierAdvice = "Most members accept this command's certificate, but {it does|they do} not. " +
-		"Compare {its|their} CA file and clock with another member's."
 	rejectionsEndedAdvice = "The rejections have ended, so no action is needed. The logs of the rejecting nodes have the reason."
 )
 
@@ -95,8 +86,8 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"This is normal in a start-first update. Run this command again in a few seconds."},
 	{kindCertificate, variantNone}:           {rejectedSummary, undecidedAdvice},
 	{kindCertificate, variantRejecting}:      {rejectingSummary, undecidedAdvice},
-	{kindCertificate, variantBadCertificate}: {rejectedSummary, badCertificateAdvice},
-	{kindCertificate, variantBadVerifier}:    {rejectingSummary, badVerifierAdvice},
+	{kindCertificate, variantBadCertificate}: {rejectedSummary, advice.BadCertificate},
+	{kindCertificate, variantBadVerifier}:    {rejectingSummary, advice.BadVerifier},
 	{kindCertificate, variantWasRejected}:    {rejectedSummary, rejectionsEndedAdvice},
 	{kindCertificate, variantWasRejecting}:   {rejectingSummary, rejectionsEndedAdvice},
 	{kindRestarted, variantNone}: {
@@ -120,7 +111,7 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"Check whether the host was suspended, migrated or out of memory or CPU at that time, or whether the process was stopped."},
 	{kindFrozen, variantHung}: {
 		"WHO {is|are} STATE; {its host accepts|their hosts accept} connections, but the {process does|processes do} not respond",
-		"Check whether the {process is|processes are} hung or stopped, and read {its log|their logs} before you restart {it|them}. " + lossAdvice},
+		"Check whether the {process is|processes are} hung or stopped, and read {its log|their logs} before you restart {it|them}. " + advice.Loss},
 	{kindFrozen, variantTakeover}: {
 		movedSummary + "; the old {address accepts|addresses accept} connections, but the {process does|processes do} not respond",
 		"Check whether the old {process is|processes are} hung or stopped, and end {it|them}, or two nodes may have one name."},
@@ -133,20 +124,20 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindOneWay, variantNone}: {
 		"WHO received packets from other members, but got no response to {its|their} own for LASTED",
 		"Check the firewall and routes from {its host|their hosts} to the other members, " +
-			"and {its log|their logs} for errors in sending. " + lossAdvice},
+			"and {its log|their logs} for errors in sending. " + advice.Loss},
 	{kindSplit, variantNone}: {
 		"The cluster was partitioned, with ONESIDE on one side and OTHERSIDE on the other",
 		"Check the switches, routes and firewalls between the two sides."},
 	{kindUDPBlocked, variantNone}: {
-		"Probes to or from WHO succeeded over TCP but not over UDP", udpAdvice},
+		"Probes to or from WHO succeeded over TCP but not over UDP", advice.UDPBetweenMembers},
 	{kindUDPBlocked, variantLink}: {
-		"Probes between WHO succeeded over TCP but not over UDP", udpAdvice},
+		"Probes between WHO succeeded over TCP but not over UDP", advice.UDPBetweenMembers},
 	{kindTCPBlocked, variantNone}: {
-		"TCP connections to WHO failed, although {it|they} kept responding to probes", tcpAdvice},
+		"TCP connections to WHO failed, although {it|they} kept responding to probes", advice.TCPBetweenMembers},
 	{kindTCPBlocked, variantLink}: {
-		"TCP connections between WHO failed, although they kept responding to probes", tcpAdvice},
+		"TCP connections between WHO failed, although they kept responding to probes", advice.TCPBetweenMembers},
 	{kindTCPBlocked, variantOutgoing}: {
-		"TCP connections from WHO to other members failed, although probes kept succeeding", tcpAdvice},
+		"TCP connections from WHO to other members failed, although probes kept succeeding", advice.TCPBetweenMembers},
 	{kindLoss, variantNone}: {
 		"Packets between WHO and other members were lost or delayed",
 		"Check {its host|their hosts} for packet loss, a saturated network and a high load."},
@@ -161,7 +152,7 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"Set Config.AdvertiseAddr and AdvertisePort on WHO to {an address of its own|addresses of their own}."},
 	{kindUnknown, variantLocalAddress}: {
 		"WHO {advertises|advertise} ADDRS, which other hosts cannot reach",
-		localAddressAdvice("WHO") + " If all members are meant to run on one host, check whether {it is|they are} running."},
+		advice.LocalAddress("WHO") + " If all members are meant to run on one host, check whether {it is|they are} running."},
 	{kindUnknown, variantNoJournal}: {
 		"WHO stopped responding to probes, and {has|have} no journal for that time",
 		"The cause is unknown; check the host's logs. A journal survives a restart only with Config.PeersFile, and hashicorp/memberlist does not keep one."},
@@ -193,8 +184,8 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindUnknown, variantWitnessNoAcks}:  {"WHO received no acks for LASTED", eitherSideAdvice},
 	{kindUnknown, variantWitnessAccused}: {"WHO lost contact with other members", eitherSideAdvice},
 
-	{kindUDPBlocked, variantWitnessLinks}: {"Probes from WHO to PEERS succeeded over TCP but not over UDP", eitherEnd + udpAdvice},
-	{kindTCPBlocked, variantWitnessLinks}: {"TCP connections from WHO to PEERS failed, although probes kept succeeding", eitherEnd + tcpAdvice},
+	{kindUDPBlocked, variantWitnessLinks}: {"Probes from WHO to PEERS succeeded over TCP but not over UDP", eitherEnd + advice.UDPBetweenMembers},
+	{kindTCPBlocked, variantWitnessLinks}: {"TCP connections from WHO to PEERS failed, although probes kept succeeding", eitherEnd + advice.TCPBetweenMembers},
 	{kindLoss, variantWitnessLinks}: {
 		"Packets that WHO exchanged with PEERS were lost or delayed",
 		eitherEnd + "Check the hosts for a high load, and the paths between them for packet loss."},

@@ -8,45 +8,40 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 // isOutsideNetwork reports whether the list came from an address that no node advertises, and no
 // member has responded at the address that it does advertise. If a live member is on another host,
 // local addresses do not count, because a forwarded port may be what responds there.
-func (s *survey) isOutsideNetwork(list *memberList) bool {
-	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
+func (s *survey) isOutsideNetwork(list *client.List) bool {
+	own := client.OwnAddrs()
 	hasLiveRemote := slices.ContainsFunc(list.Nodes, func(n memberlist.NodeState) bool {
-		return n.State == memberlist.StateAlive && !isLocalAddr(n.Address()) && !isAddrIn(n.Address(), own)
+		return n.State == memberlist.StateAlive && !client.IsLocalAddr(n.Address()) && !own.HasRoutable(n.Address())
 	})
-	counts := func(addr string) bool { return !hasLiveRemote || !isLocalAddr(addr) }
+	counts := func(addr string) bool { return !hasLiveRemote || !client.IsLocalAddr(addr) }
 	hasResponded := func(o *observer) bool {
-		return counts(o.addr) && (o.result == queryOK || o.handshake != handshakeNoFault)
+		return counts(o.addr) && (o.result == queryOK || o.handshake != client.HandshakeNoFault)
 	}
-	given := s.sameNode.reached(list.Addr)
-	isGivenAdvertised := counts(given) && list.hasNodeAt(given)
+	given := s.client.ReachedAddr(list.Addr)
+	isGivenAdvertised := counts(given) && list.HasNodeAt(given)
 	return s.numMembers > 0 && !isGivenAdvertised && !slices.ContainsFunc(s.observers, hasResponded)
-}
-
-// hasNodeAt reports whether a node in the list advertises addr.
-func (l *memberList) hasNodeAt(addr string) bool {
-	return slices.ContainsFunc(l.Nodes, func(n memberlist.NodeState) bool { return n.Address() == addr })
 }
 
 // queryGivenNode replaces the results of the survey with the journal of the node at addr. It reads
 // the member list again, because the failed queries have taken a while.
 func (s *survey) queryGivenNode(ctx context.Context, name, addr string) error {
 	s.now = time.Now()
-	list, err := s.peekNamed(ctx, name, addr, nil, s.dial)
+	list, err := s.client.RequestList(ctx, client.Request{Name: name, Addr: addr})
 	if err != nil {
 		return err
 	}
 	witness := &observer{name: name, addr: addr}
-	if witness.result = s.query(ctx, witness, s.timeout); witness.result != queryOK {
+	if witness.result = s.query(ctx, witness, s.options.Timeout); witness.result != queryOK {
 		return cmp.Or(ctx.Err(), fmt.Errorf("%s returned its member list but not its journal, and no advertised address responds", addr))
 	}
 	witness.name = cmp.Or(witness.journalOwner(), addr)
@@ -67,7 +62,7 @@ func (s *survey) queryGivenNode(ctx context.Context, name, addr string) error {
 			s.observers = append(s.observers, o)
 		}
 		o.addr, o.state = n.Address(), n.State
-		o.mayBeElsewhere, o.hasRemotePeer = hasRoutable && isLocalAddr(o.addr), hasRemote
+		o.mayBeElsewhere, o.hasRemotePeer = hasRoutable && client.IsLocalAddr(o.addr), hasRemote
 	}
 	slices.SortFunc(s.observers, func(a, b *observer) int { return cmp.Compare(a.name, b.name) })
 	return nil

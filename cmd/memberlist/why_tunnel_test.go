@@ -17,12 +17,13 @@ import (
 
 // whyThroughTunnel returns the command's output for a port that is forwarded to a node.
 func (c *faultyCluster) whyThroughTunnel(node int, args ...string) string {
-	env := environment{random: rand.New(rand.NewPCG(1, 2)), dial: func(ctx context.Context, addr string) (net.Conn, error) {
+	env := environment{random: rand.New(rand.NewPCG(1, 2))}
+	env.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		if addr != "127.0.0.1:7946" {
 			return c.dial(ctx, externalHost, "") // times out
 		}
 		return c.dial(ctx, externalHost, c.addrs[node])
-	}}
+	}
 	out, status := runIn(c.t, env, append([]string{"why", "127.0.0.1"}, args...)...)
 	require.Equal(c.t, exitOK, status, out)
 	return out
@@ -82,8 +83,8 @@ func TestWhyThroughTunnelAtLoopbackAddressOfMember(t *testing.T) {
 		join(t, n.startNode("x", advertising(forwarded)), a)
 		time.Sleep(time.Minute)
 		env, unresponsive := n.environment(), n.unresponsiveAddr()
-		dial := env.dial
-		env.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		dial := env.Dial
+		env.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			if addr != forwarded {
 				addr = unresponsive
 			}

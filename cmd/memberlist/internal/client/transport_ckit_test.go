@@ -1,4 +1,4 @@
-package main
+package client
 
 // This file tests the chunks of ckit's streams, and the check that precedes them.
 
@@ -17,17 +17,17 @@ func TestCheckWebServerAcceptsOnlyHTTPOrClose(t *testing.T) {
 	for response, want := range map[string]error{
 		"HTTP/1.1 400 Bad Request\r\n\r\n": nil,
 		"":                                 nil, // the server speaks only HTTP/2
-		"SSH-2.0-x\r\n":                    errNotCkit,
-		"no":                               errNotCkit,
+		"SSH-2.0-x\r\n":                    ErrNotCkit,
+		"no":                               ErrNotCkit,
 	} {
-		client, server := net.Pipe()
+		conn, server := net.Pipe()
 		go func() {
 			defer server.Close()
 			_, _ = server.Read(make([]byte, 1<<10))
 			_, _ = io.WriteString(server, response)
 		}()
-		require.ErrorIs(t, checkWebServer(client), want, "%q", response)
-		require.NoError(t, client.Close())
+		require.ErrorIs(t, checkWebServer(conn), want, "%q", response)
+		require.NoError(t, conn.Close())
 	}
 }
 
@@ -41,7 +41,7 @@ func TestChunkReaderDecodesBothForms(t *testing.T) {
 		"\xcc\x00\x01a\xcc":      {"a", io.ErrUnexpectedEOF},
 		"\xcd\x00\x00":           {"", io.ErrUnexpectedEOF},
 		"\xcd\xff\xff\xff\xffab": {"ab", io.ErrUnexpectedEOF},
-		"<html>":                 {"", errNotCkit},
+		"<html>":                 {"", ErrNotCkit},
 	} {
 		data, err := io.ReadAll(&chunkReader{src: strings.NewReader(input)})
 		require.Equal(t, want.data, string(data), "%q", input)

@@ -1,4 +1,4 @@
-package main
+package client
 
 // This file sends pings on streams, where the ack to a packet would need a connection to this host.
 
@@ -26,37 +26,41 @@ const maxAckSize = 1 << 10
 
 // streamPinger sends each ping on a stream of an application's transport, like a TCP fallback ping
 // (W59).
-type streamPinger struct{ *command }
+type streamPinger struct{ client *Client }
 
 // PingContext returns the time from sending a ping on an open stream until the ack arrives.
 func (p streamPinger) PingContext(ctx context.Context, name string, addr net.Addr) (time.Duration, error) {
-	options, err := p.peekOptions(name, nil, p.dial)
+	options, err := p.client.peekOptions(Request{Name: name})
 	if err != nil {
 		return 0, err
 	}
-	return p.pingOnStream(ctx, name, func(ctx context.Context) (net.Conn, error) { return options.Dial(ctx, addr.String()) })
+	return p.client.pingOnStream(ctx, name, func(ctx context.Context) (net.Conn, error) {
+		return options.Dial(ctx, addr.String())
+	})
 }
 
 func (streamPinger) Shutdown() error { return nil }
 
-// pingOnStream pings the named node on the stream that open returns, with the label and the keys
-// from the flags. The result does not include the time to open the stream.
-func (c *command) pingOnStream(ctx context.Context, name string, open func(context.Context) (net.Conn, error)) (time.Duration, error) {
-	ring, err := c.keyring()
+// pingOnStream pings the named node on the stream that open returns, with the client's label and
+// keys. The result does not include the time to open the stream.
+func (c *Client) pingOnStream(
+	ctx context.Context, name string, open func(context.Context) (net.Conn, error),
+) (time.Duration, error) {
+	ring, err := c.loadKeys()
 	if err != nil {
 		return 0, err
 	}
 	keys := ring.GetKeys()
 	ping := encodePing(name)
 	if len(keys) > 0 {
-		if ping, err = sealFrame(ping, keys[0], c.label); err != nil {
+		if ping, err = sealFrame(ping, keys[0], c.options.Label); err != nil {
 			return 0, err
 		}
 	}
-	if ping, err = memberlist.AddLabelHeaderToPacket(ping, c.label); err != nil {
+	if ping, err = memberlist.AddLabelHeaderToPacket(ping, c.options.Label); err != nil {
 		return 0, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
 	conn, err := open(ctx)
 	if err != nil {
@@ -66,7 +70,7 @@ func (c *command) pingOnStream(ctx context.Context, name string, open func(conte
 	defer interruptWhenDone(ctx, conn)()
 	sentAt := time.Now()
 	if len(keys) > 0 {
-		err = exchangeEncryptedPing(conn, ping, keys, c.label)
+		err = exchangeEncryptedPing(conn, ping, keys, c.options.Label)
 	} else {
 		err = exchangePing(conn, ping)
 	}

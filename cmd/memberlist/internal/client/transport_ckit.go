@@ -1,4 +1,4 @@
-package main
+package client
 
 // This file implements the streams of ckit. A stream is an HTTP/2 request, whose two bodies carry
 // the two directions as sequences of chunks.
@@ -31,9 +31,6 @@ const (
 	ckitShortChunk = 0xcc // the length takes 2 bytes
 	ckitLongChunk  = 0xcd // the length takes 4 bytes
 )
-
-// errNotCkit means that the peer is not a ckit node, or that the node has been stopped.
-var errNotCkit = errors.New("not a running ckit node")
 
 // ckitStream is a stream in an HTTP/2 request, which has a connection to itself.
 type ckitStream struct {
@@ -83,12 +80,12 @@ func checkWebServer(conn net.Conn) error {
 		_, err = io.ReadFull(conn, response)
 	}
 	switch {
-	case isClosedByPeer(err):
+	case IsClosedByPeer(err):
 		return nil
-	case isTLSAlert(err):
+	case IsTLSAlert(err):
 		return fmt.Errorf("TLS connection failed: %w", err)
 	case errors.Is(err, io.ErrUnexpectedEOF), err == nil && string(response) != statusPrefix:
-		return fmt.Errorf("%w: it is not a web server", errNotCkit)
+		return fmt.Errorf("%w: it is not a web server", ErrNotCkit)
 	}
 	return err
 }
@@ -115,12 +112,12 @@ func openCkitStream(ctx context.Context, conn net.Conn, addr string) (net.Conn, 
 
 	response, err := singleConnClient(conn, protocols).RoundTrip(request)
 	switch {
-	case isTLSAlert(err):
+	case IsTLSAlert(err):
 		return nil, fmt.Errorf("TLS connection failed: %w", err)
 	case err != nil:
-		return nil, fmt.Errorf("%w: the HTTP/2 request failed: %w", errNotCkit, err)
+		return nil, fmt.Errorf("%w: the HTTP/2 request failed: %w", ErrNotCkit, err)
 	case response.StatusCode != http.StatusOK:
-		return nil, fmt.Errorf("%w: the web server responded with status %d", errNotCkit, response.StatusCode)
+		return nil, fmt.Errorf("%w: the web server responded with status %d", ErrNotCkit, response.StatusCode)
 	}
 	return &ckitStream{Conn: conn, request: writer, response: chunkReader{src: response.Body}}, nil
 }
@@ -201,7 +198,7 @@ func (r *chunkReader) readHeader() error {
 	case ckitLongChunk:
 		sent = length[:]
 	default:
-		return fmt.Errorf("%w: a chunk of its response begins with %#02x", errNotCkit, kind[0])
+		return fmt.Errorf("%w: a chunk of its response begins with %#02x", ErrNotCkit, kind[0])
 	}
 	if _, err := io.ReadFull(r.src, sent); errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

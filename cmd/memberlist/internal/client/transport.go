@@ -1,4 +1,4 @@
-package main
+package client
 
 // This file implements -transport, for applications whose transport wraps memberlist's streams in a
 // framing of its own. It does not send packets, because these transports deliver the reply to a
@@ -21,27 +21,34 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// transportName is the value of -transport.
-type transportName string
+// Transport is the transport that the nodes use. It implements flag.Value.
+type Transport string
 
+// The values of Transport.
 const (
-	transportStandard     transportName = "" // UDP and TCP, or this library's TLSTransport
-	transportDskit        transportName = "dskit"
-	transportCkit         transportName = "ckit"
-	transportAlertmanager transportName = "alertmanager"
+	TransportStandard     Transport = "" // UDP and TCP, or this library's TLSTransport
+	TransportDskit        Transport = "dskit"
+	TransportCkit         Transport = "ckit"
+	TransportAlertmanager Transport = "alertmanager"
 )
 
-// transportNames lists the values that select an application's transport.
-var transportNames = []string{string(transportDskit), string(transportCkit), string(transportAlertmanager)}
+// TransportChoices describes the values that select an application's transport.
+const TransportChoices = "dskit (Mimir, Loki, Tempo), ckit (Alloy) or alertmanager (Alertmanager with TLS)"
 
-func (t *transportName) String() string { return string(*t) }
+// TransportNames returns the values that select an application's transport.
+func TransportNames() []string {
+	return []string{string(TransportDskit), string(TransportCkit), string(TransportAlertmanager)}
+}
 
-func (t *transportName) Set(text string) error {
-	text = strings.ToLower(strings.TrimSpace(text))
-	if text != "" && !slices.Contains(transportNames, text) {
-		return errors.New("expected dskit (Mimir, Loki, Tempo), ckit (Alloy) or alertmanager (Alertmanager with TLS)")
+func (t *Transport) String() string { return string(*t) }
+
+// Set parses the name of a transport.
+func (t *Transport) Set(name string) error {
+	name = strings.ToLower(strings.TrimSpace(name))
+	if name != "" && !slices.Contains(TransportNames(), name) {
+		return errors.New("expected " + TransportChoices)
 	}
-	*t = transportName(text)
+	*t = Transport(name)
 	return nil
 }
 
@@ -52,18 +59,22 @@ const (
 	alertmanagerPreface = "\x08\x00\x00\x00" + "\x0a\x06v0.1.0"
 )
 
-// withTransport returns options whose connections are streams of the transport from the flags. The
+// withTransport returns options whose connections are streams of the client's transport. The
 // framing lies on top of TLS, so the returned dialer also performs the handshake.
-func (c *command) withTransport(o memberlist.PeekOptions) (memberlist.PeekOptions, error) {
+func (c *Client) withTransport(o memberlist.PeekOptions) (memberlist.PeekOptions, error) {
+	transport := c.options.Transport
 	switch {
-	case c.transport == transportStandard:
+	case transport == TransportStandard:
 		return o, nil
 	case len(o.Keyring.GetKeys()) > 0:
-		return o, fmt.Errorf("-transport %s does not use encryption keys: remove -key and -key-file, and unset MEMBERLIST_KEY", c.transport)
-	case c.transport == transportAlertmanager && o.TLS == nil:
+		return o, fmt.Errorf("-transport %s does not use encryption keys: "+
+			"remove -key and -key-file, and unset MEMBERLIST_KEY", transport)
+	case transport == TransportAlertmanager && o.TLS == nil:
 		return o, errors.New("-transport alertmanager requires -tls-ca; for an Alertmanager without TLS, omit -transport")
 	}
-	d := &streamDialer{transport: c.transport, dialTCP: o.Dial, tls: o.TLS, hasLabel: o.Label != "", checkedAddrs: &c.checkedAddrs}
+	d := &streamDialer{
+		transport: transport, dialTCP: o.Dial, tls: o.TLS, hasLabel: o.Label != "", checkedAddrs: &c.checkedAddrs,
+	}
 	o.TLS = nil
 	o.Dial = d.dial
 	return o, nil
@@ -71,8 +82,8 @@ func (c *command) withTransport(o memberlist.PeekOptions) (memberlist.PeekOption
 
 // streamDialer opens streams on an application's transport.
 type streamDialer struct {
-	transport    transportName
-	dialTCP      dialer
+	transport    Transport
+	dialTCP      dialFunc
 	tls          *tls.Config // nil without TLS
 	hasLabel     bool
 	checkedAddrs *sync.Map // the addresses that turned out not to be Alertmanager, as keys
@@ -81,9 +92,9 @@ type streamDialer struct {
 // dial returns a connection that carries a memberlist stream to the node at addr.
 func (d *streamDialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	switch d.transport {
-	case transportCkit:
+	case TransportCkit:
 		return d.dialCkit(ctx, addr)
-	case transportAlertmanager:
+	case TransportAlertmanager:
 		return d.connect(ctx, addr, sendPreface(alertmanagerPreface))
 	}
 	if err := d.checkDskit(ctx, addr); err != nil {
@@ -116,7 +127,7 @@ func (d *streamDialer) checkDskit(ctx context.Context, addr string) error {
 	conn, err := d.connect(ctx, addr, func(conn net.Conn) (net.Conn, error) {
 		err := exchangePing(conn, []byte(dskitPreface+emptyPing))
 		switch {
-		case !isClosedByPeer(err):
+		case !IsClosedByPeer(err):
 			return conn, err
 		case !d.hasLabel:
 			return nil, fmt.Errorf("the node closed the connection without responding: %w", memberlist.ErrLabelMismatch)
@@ -150,7 +161,7 @@ func (d *streamDialer) connect(ctx context.Context, addr string, setUp streamSet
 	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, ctx.Err()) {
 		err = fmt.Errorf("no response in the protocol of %s: %w", d.transport, memberlist.ErrTimeout)
 	}
-	return nil, &setupError{addr, err}
+	return nil, &setupError{addr: addr, err: err}
 }
 
 // handshake returns conn with TLS on top of it, if TLS is configured.
@@ -161,15 +172,16 @@ func (d *streamDialer) handshake(conn net.Conn, addr string) (net.Conn, error) {
 	config := d.tls.Clone()
 	host, _, _ := net.SplitHostPort(addr)
 	config.ServerName = cmp.Or(config.ServerName, host)
-	if d.transport == transportCkit {
+	if d.transport == TransportCkit {
 		config.NextProtos = []string{http2Protocol}
 	}
 	secure := tls.Client(conn, config)
 	switch err := secure.Handshake(); {
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return nil, fmt.Errorf("the node does not speak TLS: %w", memberlist.ErrTLSMismatch)
-	case isClosedByPeer(err):
-		return nil, fmt.Errorf("the node ended the TLS handshake (%w), so it may not speak TLS: %w", err, memberlist.ErrTLSMismatch)
+	case IsClosedByPeer(err):
+		return nil, fmt.Errorf("the node ended the TLS handshake (%w), so it may not speak TLS: %w",
+			err, memberlist.ErrTLSMismatch)
 	case err != nil:
 		return nil, fmt.Errorf("TLS connection failed: %w", err)
 	}
@@ -179,11 +191,6 @@ func (d *streamDialer) handshake(conn net.Conn, addr string) (net.Conn, error) {
 // interruptWhenDone makes the I/O on conn fail when ctx ends, until stop is called.
 func interruptWhenDone(ctx context.Context, conn net.Conn) (stop func() bool) {
 	return context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
-}
-
-// isClosedByPeer reports whether the peer closed or reset a connection.
-func isClosedByPeer(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isReset(err)
 }
 
 // setupError means that a node accepted a connection, but did not accept it as a stream.

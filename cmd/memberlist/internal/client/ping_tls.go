@@ -1,4 +1,4 @@
-package main
+package client
 
 // This file sends pings to nodes that use TLS in such a way that the ack arrives on the connection
 // of the ping, because a firewall or NAT may keep a node from connecting to this host.
@@ -12,8 +12,10 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -21,9 +23,9 @@ import (
 )
 
 // claimableName returns a node name that the certificate in secure is valid for, or "" if it would
-// not pass as a node's certificate. With -tls-any-name, only the nodes' VerifyPeer knows such a name.
-func (c *command) claimableName(secure *tls.Config) string {
-	if c.acceptsAnyName || len(secure.Certificates) == 0 {
+// not pass as a node's certificate. With AcceptsAnyName, only the nodes' VerifyPeer knows such a name.
+func (c *Client) claimableName(secure *tls.Config) string {
+	if c.options.TLS.AcceptsAnyName || len(secure.Certificates) == 0 {
 		return ""
 	}
 	var chain []*x509.Certificate
@@ -45,22 +47,22 @@ func (c *command) claimableName(secure *tls.Config) string {
 	return ""
 }
 
-// verifyUnnamedNode checks the certificate of the node at to before a ping without a name claims
+// verifyUnnamedNode checks the certificate of a node before a ping without a name claims
 // the tool's name there. It does nothing for other pings.
 //
 // A certificate that lacks its node's name usually means that -tls-name or -tls-any-name is missing,
 // and that the node would reject the claim. A ping with a name finds that out before it makes the
 // claim. Otherwise only the node's reply has the name, so a stream without a claim goes first.
-func (c *command) verifyUnnamedNode(ctx context.Context, name string, to net.Addr) error {
-	if name != "" || c.tls.ca == "" || c.pingsOnStreams {
+func (p *Pinger) verifyUnnamedNode(ctx context.Context, name string, at netip.AddrPort) error {
+	if name != "" || !p.client.options.UsesTLS() || p.usesStreams {
 		return nil
 	}
-	pinger, err := c.newTLSStreamPinger()
+	pinger, err := p.client.newTLSStreamPinger()
 	if err != nil {
 		return err
 	}
 	defer pinger.Shutdown()
-	conn, err := pinger.open(ctx, memberlist.Address{Addr: to.String()})
+	conn, err := pinger.open(ctx, memberlist.Address{Addr: udpAddr(at).String()})
 	switch {
 	case err == nil:
 		_ = conn.Close()
@@ -72,29 +74,29 @@ func (c *command) verifyUnnamedNode(ctx context.Context, name string, to net.Add
 
 // tlsStreamPinger sends each ping on a stream of a TLSTransport, like a TCP fallback ping (W59).
 type tlsStreamPinger struct {
-	*command
+	client  *Client
 	streams *memberlist.TLSTransport
 }
 
 // newTLSStreamPinger returns a pinger that does not claim a name, like a request for a member list.
-func (c *command) newTLSStreamPinger() (*tlsStreamPinger, error) {
+func (c *Client) newTLSStreamPinger() (*tlsStreamPinger, error) {
 	secure, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
-	if _, err := c.keyring(); err != nil {
+	if _, err := c.loadKeys(); err != nil {
 		return nil, err
 	}
 	streams, err := c.tlsTransport(&memberlist.Config{LogOutput: io.Discard}, secure)
 	if err != nil {
 		return nil, err
 	}
-	return &tlsStreamPinger{c, streams}, nil
+	return &tlsStreamPinger{client: c, streams: streams}, nil
 }
 
 // PingContext returns the time from sending a ping on an open stream until the ack arrives.
 func (p tlsStreamPinger) PingContext(ctx context.Context, name string, addr net.Addr) (time.Duration, error) {
-	return p.pingOnStream(ctx, name, func(ctx context.Context) (net.Conn, error) {
+	return p.client.pingOnStream(ctx, name, func(ctx context.Context) (net.Conn, error) {
 		return p.open(ctx, memberlist.Address{Addr: addr.String(), Name: name})
 	})
 }
@@ -108,9 +110,9 @@ func (p tlsStreamPinger) open(ctx context.Context, to memberlist.Address) (net.C
 	}
 	dialed := make(chan result)
 	go func() {
-		conn, err := p.streams.DialAddressTimeout(to, p.timeout)
+		conn, err := p.streams.DialAddressTimeout(to, p.client.options.Timeout)
 		select {
-		case dialed <- result{conn, err}:
+		case dialed <- result{conn: conn, err: err}:
 		case <-ctx.Done():
 			if err == nil {
 				_ = conn.Close()
@@ -127,14 +129,30 @@ func (p tlsStreamPinger) open(ctx context.Context, to memberlist.Address) (net.C
 
 func (p tlsStreamPinger) Shutdown() error { return p.streams.Shutdown() }
 
-// pingOnTLSStream pings a node once. Unlike a ping in a packet, it returns the reason why either
+// PingOnTLSStream pings a node once. Unlike a ping in a packet, it returns the reason why either
 // side has rejected the connection, such as a wrong name.
-func (c *command) pingOnTLSStream(ctx context.Context, name string, to net.Addr) error {
+func (c *Client) PingOnTLSStream(ctx context.Context, name string, at netip.AddrPort) error {
 	pinger, err := c.newTLSStreamPinger()
 	if err != nil {
 		return err
 	}
 	defer pinger.Shutdown()
-	_, err = pinger.PingContext(ctx, name, to)
+	_, err = pinger.PingContext(ctx, name, udpAddr(at))
 	return err
+}
+
+// ConfirmName makes sure that the node that was reached at addr has the given name, if
+// AcceptsAnyName keeps its certificate from showing that. It does nothing for an empty name.
+func (c *Client) ConfirmName(ctx context.Context, name, addr string) error {
+	if name == "" || !c.options.TLS.AcceptsAnyName || c.options.Transport != TransportStandard {
+		return nil
+	}
+	at, err := netip.ParseAddrPort(c.dialer.reached(addr))
+	if err == nil {
+		err = c.PingOnTLSStream(ctx, name, at)
+	}
+	if err != nil {
+		return fmt.Errorf("the node at %s did not confirm the name %q: %w", addr, name, err)
+	}
+	return nil
 }

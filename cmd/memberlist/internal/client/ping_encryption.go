@@ -1,4 +1,4 @@
-package main
+package client
 
 // This file encrypts a ping that travels on a stream, and decrypts the response. The library does
 // not export a way to send such a ping.
