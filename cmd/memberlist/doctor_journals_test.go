@@ -66,8 +66,7 @@ func diagnoseScenario(setUp func(scenario, checksByName)) []finding {
 		pass.nodes = append(pass.nodes, m[name])
 	}
 	setUp(s, m)
-	journals := s.survey()
-	return checkJournals(journals, journals.evidence(), diagnose(pass.nodes), pass)
+	return checkJournals(s.history(), diagnose(pass.nodes), pass)
 }
 
 // rejectHost records that a member has just rejected a connection from host.
@@ -105,13 +104,16 @@ func TestDoctorReportsEachFaultInJournalsOnce(t *testing.T) {
 			rejectHost(s, "a", certificate, "10.0.0.9")
 		}, []string{"certificate x", "certificate 10.0.0.9"}},
 		"a revoked and a wrong certificate": {func(s scenario, _ checksByName) {
-			s.excludes("a b", "x", queryTime-30, queryTime)
+			for _, rejecter := range []string{"a", "b"} {
+				s.rejects(rejecter, rejecter, "x", queryTime-30)
+				s.rejects("x", rejecter, "x", queryTime-30)
+			}
 			rejectHost(s, "a", certificate, "10.0.0.4")
 			rejectHost(s, "x", certificate, "10.0.0.3")
 			rejectHost(s, "a", certificate, "10.0.0.9")
 		}, []string{"certificate x", "certificate 10.0.0.9"}},
 		"a rejected member that was dropped": {func(s scenario, _ checksByName) {
-			s.rejects("a", "a", "y", queryTime-90, queryTime)
+			s.rejects("a", "a", "y", queryTime-90)
 			s.observe("a", queryTime-30, 0, memberlist.ReasonDropped, "y", "10.0.0.8:7946")
 			rejectHost(s, "a", certificate, "10.0.0.8")
 		}, []string{"certificate y"}},
@@ -183,4 +185,10 @@ func TestDoctorWarnsThatRejectedHostMayBeReportedMember(t *testing.T) {
 			require.Regexp(t, test.want, findings[1].Text)
 		})
 	}
+}
+
+func TestDoctorReportsOngoingRejectionWithItsSummary(t *testing.T) {
+	findings := diagnoseScenario(func(s scenario, _ checksByName) { s.rejects("a", "a", "x", queryTime-30) })
+	require.Len(t, findings, 1)
+	require.Equal(t, "The certificate of x was rejected by a, most recently 0s ago.", findings[0].Text)
 }

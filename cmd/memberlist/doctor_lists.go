@@ -4,6 +4,8 @@ package main
 
 import (
 	"iter"
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/memberlist/memberlist"
@@ -84,4 +86,14 @@ func (l *nodeList) all() iter.Seq2[string, memberlist.NodeStateType] {
 			}
 		}
 	}
+}
+
+// sortedKeys returns the keys of a map in order.
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+func btoi(is bool) int {
+	if is {
+		return 1
+	}
+	return 0
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/advice"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/history"
 )
 
 // atIP makes a node advertise the given IP address with its own port.
@@ -40,11 +41,11 @@ func (n *testNetwork) startRoutableCluster(names ...string) *memberlist.Memberli
 }
 
 // runWhy runs why and returns its incidents.
-func (n *testNetwork) runWhy(addr string) []incident {
+func (n *testNetwork) runWhy(addr string) []history.Incident {
 	n.t.Helper()
 	out, stderr, status := n.runCLI("why", "-json", addr)
 	require.Zero(n.t, status, stderr)
-	var report struct{ Incidents []incident }
+	var report struct{ Incidents []history.Incident }
 	require.NoError(n.t, json.Unmarshal([]byte(out), &report))
 	return report.Incidents
 }
@@ -146,20 +147,6 @@ func TestCommandsNameLoopbackAddressOfLocalMember(t *testing.T) {
 		time.Sleep(time.Minute)
 		n.requireAddressBlamed(a, x.LocalNode().Address(), "address")
 	})
-}
-
-// The acks for a member go to its advertised address too, so its own probes need the TCP fallback.
-func TestWhyDoesNotBlameUDPForLoopbackAddress(t *testing.T) {
-	s := newScenario("a", "b", "x")
-	s["x"].addr, s["x"].mayBeElsewhere, s["x"].hasRemotePeer = "127.0.0.1:7946", true, true
-	s.dies("x", 0, 0, "a", "b")
-	s["x"].state = memberlist.StateDead
-	for i := range 20 {
-		s.observe("x", float64(i), 0, memberlist.ReasonOnlyStreams, "a", "")
-	}
-	found := s.explain()
-	require.Len(t, found, 1)
-	require.Contains(t, found[0].Text, "x advertises 127.0.0.1:7946")
 }
 
 // Members on different hosts can advertise the same loopback address.

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/memberlist/memberlist"
 )
 
 // whyThroughTunnel returns the command's output for a port that is forwarded to a node.
@@ -96,16 +94,4 @@ func TestWhyThroughTunnelAtLoopbackAddressOfMember(t *testing.T) {
 		require.Contains(t, out, "x advertises "+forwarded+", which other hosts cannot reach")
 		require.NotContains(t, out, "did not respond")
 	})
-}
-
-// In a full journal, the first join may be a peer's.
-func TestJournalOwner(t *testing.T) {
-	o := &observer{}
-	for node := range 300 {
-		o.entries = append(o.entries, journalEntry{about: faultyName(node), from: memberlist.StateDead, to: memberlist.StateAlive})
-	}
-	require.Equal(t, "n00", (&observer{entries: o.entries[:3]}).journalOwner())
-	require.Empty(t, o.journalOwner())
-	o.entries = append(o.entries, journalEntry{about: "n01", source: "n07", reason: memberlist.ReasonSilent})
-	require.Equal(t, "n07", o.journalOwner())
 }

@@ -1,7 +1,7 @@
-package main
+package history
 
-// This file finds the outages for the why command: which member was dead or suspect, from when to
-// when, and whether that is over. why_causes.go explains them.
+// This file finds the outages: which member was dead or suspect, from when to
+// when, and whether that is over. causes.go explains them.
 
 import (
 	"slices"
@@ -176,4 +176,9 @@ func survivedOutage(name string, c cause) *outage {
 		name: name, phase: phaseSurvived, onsetAt: c.from, suspectedAt: c.from, lastSeenAt: c.to,
 		declaredAt: never, rejoinedAt: never, cause: c,
 	}
+}
+
+// isOpen reports whether the outage may still be going on.
+func (o *outage) isOpen() bool {
+	return o.kind != kindLeft && o.variant != variantReplaced && !o.isRemoved() && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
 }

@@ -1,6 +1,6 @@
-package main
+package history
 
-// This file corrects the times of saved journal entries for the why command.
+// This file corrects the times of saved journal entries.
 //
 // A node measures time with a monotonic clock, except for the time between two of its processes,
 // which it takes from the wall clock. If that clock was behind when the journal was saved, or ahead

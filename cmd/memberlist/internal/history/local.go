@@ -1,61 +1,16 @@
-package main
+package history
 
-// This file deals, for the why command, with members that advertise a local address, such as
+// This file deals with members that advertise a local address, such as
 // 127.0.0.1, while other members advertise routable ones. That works on a single host. Otherwise
 // the member is stranded: whoever uses its address from another host reaches only their own host.
 
 import (
-	"context"
-	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
-
-// classifyAddrs reports whether some member of a list has a routable address, and whether such an
-// address belongs to another host.
-func classifyAddrs(list *client.List) (hasRoutable, hasRemote bool) {
-	own := client.OwnAddrs()
-	for i := range list.Nodes {
-		if n := &list.Nodes[i]; n.State != memberlist.StateLeft && !client.IsLocalAddr(n.Address()) {
-			hasRoutable = true
-			hasRemote = hasRemote || !own.HasRoutable(n.Address())
-		}
-	}
-	return hasRoutable, hasRemote
-}
-
-// discardForeignResponses discards what other nodes of this host have responded at the addresses of
-// members that may be elsewhere. A response does not name its sender, but a node acks a ping only
-// for its own name, or without a name.
-func (s *survey) discardForeignResponses(ctx context.Context) {
-	doubtful := slices.DeleteFunc(slices.Clone(s.observers), func(o *observer) bool {
-		return !o.mayBeElsewhere || (o.result != queryOK && o.result != queryFailed)
-	})
-	if len(doubtful) == 0 {
-		return
-	}
-	pinger, err := s.client.NewPinger()
-	if err != nil { // with TLS, a ping needs a certificate, although a query may not
-		return
-	}
-	defer pinger.Close()
-	ctx, cancel := context.WithTimeout(ctx, 2*client.PingInterval)
-	defer cancel()
-	var pings sync.WaitGroup
-	for _, o := range doubtful {
-		pings.Go(func() {
-			at := netip.MustParseAddrPort(o.addr) // isLocalAddr has parsed it
-			if acks := pinger.Identify(ctx, o.name, at); acks.ByAddress && !acks.ByName {
-				*o = observer{name: o.name, addr: o.addr, state: o.state, result: queryShadowed, handshake: o.handshake, mayBeElsewhere: true}
-			}
-		})
-	}
-	pings.Wait()
-}
 
 // isStranded reports whether a member's local address explains why peers do not reach it.
 func (ev *evidence) isStranded(m *observer) bool {

@@ -1,8 +1,8 @@
-package main
+package history
 
-// This file indexes the journals for the why command, and decides which entries can be trusted. A
+// This file indexes the journals, and decides which entries can be trusted. A
 // member that was stalled or isolated accuses healthy peers, so its entries from that time are
-// evidence only about itself, unless other evidence confirms them (why_confirmation.go).
+// evidence only about itself, unless other evidence confirms them (confirmation.go).
 //
 // A journal entry is either a member's change of state or an observation, such as a refused
 // connection. A stall is a period in which a member's process did not run, and a silence is a
@@ -10,6 +10,7 @@ package main
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -24,7 +25,7 @@ type evidence struct {
 	interval      time.Duration // the longest probe interval; failure detection takes multiples of it
 	packetsUseTCP bool          // with TLS, or with an application's transport
 	members       map[string]*observer
-	witness       *observer // see survey.witness
+	witness       *observer // see Survey.witness
 	// about holds what other members recorded about each member, oldest first.
 	about   map[string][]*journalEntry
 	reports map[string][]*deathReport // each member's deaths and leaves, trusted or not
@@ -98,34 +99,6 @@ func newEvidence(observers []*observer) *evidence {
 // delays between members do not shrink with it.
 func (ev *evidence) intervals(n int) time.Duration {
 	return time.Duration(n) * max(ev.interval, time.Second)
-}
-
-func (e *journalEntry) isObservation() bool { return e.reason >= memberlist.ReasonPaused }
-
-func (e *journalEntry) isChangeTo(state memberlist.NodeStateType) bool {
-	return !e.isObservation() && e.to == state
-}
-
-func (e *journalEntry) isSuspicion() bool { return e.isChangeTo(memberlist.StateSuspect) }
-
-func (e *journalEntry) isDeath() bool { return e.isChangeTo(memberlist.StateDead) }
-
-func (e *journalEntry) isAccusation() bool { return e.isSuspicion() || e.isDeath() }
-
-// isEnd reports whether the entry records that a member died or left.
-func (e *journalEntry) isEnd() bool {
-	return e.isDeath() || e.isChangeTo(memberlist.StateLeft) && e.from != memberlist.StateDead
-}
-
-// isRemoval reports whether the entry records that a dead member was forgotten, or turned out to
-// have left.
-func (e *journalEntry) isRemoval() bool {
-	return e.isChangeTo(memberlist.StateLeft) && e.from == memberlist.StateDead
-}
-
-// isReturn reports whether the entry records that a node joined or rejoined.
-func (e *journalEntry) isReturn() bool {
-	return e.isChangeTo(memberlist.StateAlive) && e.from > memberlist.StateSuspect
 }
 
 // member returns the named member. A member that was not queried has the result queryNotSent.
@@ -402,4 +375,14 @@ func (ev *evidence) isOutvoted(e *journalEntry) bool {
 		return r.entries[0].isDeath() && r.firstAt < e.at+ev.intervals(15) &&
 			len(observersOf(r.entries)) > 2*numVotes && ev.returnAfter(r.entries) > e.at
 	})
+}
+
+// sortedKeys returns the keys of a map in order.
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+func btoi(is bool) int {
+	if is {
+		return 1
+	}
+	return 0
 }

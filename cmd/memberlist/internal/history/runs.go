@@ -1,6 +1,6 @@
-package main
+package history
 
-// This file finds out, for the why command, when each of a member's processes ran. With
+// This file finds out when each of a member's processes ran. With
 // Config.PeersFile, a journal begins with the entries of earlier processes, which are evidence just
 // like those of the current process.
 

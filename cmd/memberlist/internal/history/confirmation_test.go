@@ -1,4 +1,4 @@
-package main
+package history
 
 // This file tests what why concludes from a failure that only stalled members recorded.
 

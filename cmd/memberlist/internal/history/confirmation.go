@@ -1,6 +1,6 @@
-package main
+package history
 
-// This file decides, for the why command, whether a failure was real although no trusted member
+// This file decides whether a failure was real although no trusted member
 // recorded it. A stalled or isolated member accuses healthy peers, but it also accuses those that
 // have failed, and all survivors may be stalled. Its report therefore needs evidence that does not
 // depend on its probes: the accused member's own journal, a restart, or this command's query.

@@ -1,6 +1,6 @@
-package main
+package history
 
-// This file interprets the journal entries about rejected certificates, for doctor and why.
+// This file interprets the journal entries about rejected certificates.
 //
 // A rejection does not show which side is wrong: the holder's certificate, or the rejecter's CA
 // file or clock. Counting does not show it either, because a healthy node rejects every faulty
@@ -16,6 +16,10 @@ import (
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
+// RejectionWindow is how long a rejection counts as ongoing after its latest occurrence: twice the
+// longest RejoinInterval of the presets, so a peer that keeps retrying is reported without gaps.
+const RejectionWindow = 2 * time.Minute
+
 // rejection is one member's record of consecutive rejections of a certificate.
 type rejection struct {
 	holder, rejecter string
@@ -29,7 +33,7 @@ type rejection struct {
 // unless it shortly preceded the peer's death, after which attempts are rare.
 func newRejection(e *journalEntry) *rejection {
 	r := &rejection{holder: e.about, rejecter: e.source, firstAt: e.firstAt, lastAt: e.at, times: e.times}
-	r.endAt = e.at + rejectionWindow
+	r.endAt = e.at + RejectionWindow
 	switch last := e.observer.lastChange(r.peerOf(e.observer.name), never); {
 	case e.lasted > 0:
 		r.endAt = min(r.endAt, max(e.firstAt+e.lasted, e.at))

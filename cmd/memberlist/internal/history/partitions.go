@@ -1,6 +1,6 @@
-package main
+package history
 
-// This file finds, for the why command, the outages that belong to a partition, and its two sides.
+// This file finds the outages that belong to a partition, and its two sides.
 
 import "slices"
 

@@ -1,80 +1,15 @@
-package main
+package history
 
-// This file deals, for the why command, with two processes that had one name at the same time, as
+// This file deals with two processes that had one name at the same time, as
 // in a start-first update, or when an isolated member is replaced. When the old process stops
 // responding, the new one takes over the name. Its journal does not explain that outage.
 
 import (
-	"context"
-	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist"
-	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
-
-// recentTakeover is how long after a takeover the former address is queried, even if the member
-// list does not have a claimant there. Later, that address is likely to have been reassigned.
-const recentTakeover = 5 * time.Minute
-
-// queryOtherProcesses queries the processes that can explain a member's outage: the claimant to the
-// name of a suspect member, and the process from which a member has taken over its name. isTaken
-// holds the addresses of the live members.
-func (s *survey) queryOtherProcesses(ctx context.Context, claimants []client.Claimant, isTaken map[string]bool) {
-	claimedAt := make(map[string]string) // by name
-	for _, other := range claimants {
-		claimedAt[other.Name] = other.Addr
-	}
-	moves := s.latestMoves()
-	var others []*observer
-	for _, m := range s.observers {
-		m.findRuns()
-		addr := ""
-		switch move := moves[m.name]; {
-		case m.state == memberlist.StateSuspect:
-			addr = claimedAt[m.name]
-		case move != nil && m.tookOver(move, move.at) && (move.at > -recentTakeover || move.source == claimedAt[m.name]):
-			addr = move.source
-		}
-		_, err := netip.ParseAddrPort(addr) // a journal can contain any text
-		if err == nil && !isTaken[addr] && len(others) < client.MaxClaimants {
-			// It has usually stopped, so it gets the short timeout of a dead member.
-			m.otherProcess = &observer{name: m.name, addr: addr, state: memberlist.StateDead}
-			others = append(others, m.otherProcess)
-		}
-	}
-	s.queryRound(ctx, others)
-}
-
-// latestMoves returns the latest entry about each member's change of address, by name.
-func (s *survey) latestMoves() map[string]*journalEntry {
-	moves := make(map[string]*journalEntry)
-	for _, o := range s.observers {
-		for i := range o.entries {
-			e := &o.entries[i]
-			if latest := moves[e.about]; e.reason == memberlist.ReasonReplaced && (latest == nil || e.at > latest.at) {
-				moves[e.about] = e
-			}
-		}
-	}
-	return moves
-}
-
-// discardClaimantsJournals marks a dead member as replaced if a claimant has responded at its
-// address. A response does not name its sender, but a journal begins with its owner's start.
-func (s *survey) discardClaimantsJournals(claimants []client.Claimant) {
-	isClaimed := make(map[string]bool) // by address
-	for _, other := range claimants {
-		isClaimed[other.Addr] = true
-	}
-	for _, o := range s.observers {
-		hasResponded := o.result == queryOK || o.result == queryFailed
-		if o.state == memberlist.StateDead && isClaimed[o.addr] && hasResponded && !o.ownsJournal() {
-			*o = observer{name: o.name, addr: o.addr, state: o.state, result: queryReplaced, mayBeElsewhere: o.mayBeElsewhere}
-		}
-	}
-}
 
 // tookOver reports whether a move gave the member's name to a process that was already running at
 // the given time. A process that changes its own address records that change.

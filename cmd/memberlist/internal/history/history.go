@@ -1,0 +1,53 @@
+// Package history explains, from the members' journals, why members died or had trouble.
+//
+// The why command takes three steps:
+//
+//  1. [Collect] fetches a member list and the journals, and returns a [Survey]. Only fetch.go and
+//     the files named collect*.go use the network.
+//  2. [Survey.Explain] derives a [Report] without I/O. It indexes the journals (evidence.go), finds
+//     each member's outages (outages.go), gives each outage a cause (causes.go), and groups the
+//     outages into incidents (incidents.go), whose sentences are in wordings.go.
+//  3. [Report.WriteText] or [Report.WriteJSON] writes that report.
+//
+// The doctor command chooses the members itself. It passes the result of [Fetch] to [Index], and
+// asks the resulting [History] the questions in questions.go.
+//
+// Inside the package, a time is a time.Duration relative to the start of the queries, so past times
+// are negative.
+package history
+
+import (
+	"slices"
+	"time"
+)
+
+// Survey holds the results of the queries for one report.
+type Survey struct {
+	now           time.Time   // when the queries began; journal times are relative to it
+	numMembers    int         // nodes that are listed as alive or suspect
+	observers     []*observer // the members that were queried, sorted by name
+	witness       *observer   // the node at the given address if no other can be reached, or nil
+	packetsUseTCP bool        // with TLS, or with an application's transport
+}
+
+// Time returns when the queries began.
+func (s *Survey) Time() time.Time { return s.now }
+
+// Explain returns the incidents that the journals show. It omits those that ended before since, and
+// those that do not involve any of the names, unless names is empty.
+func (s *Survey) Explain(names []string, since time.Time) *Report {
+	ev := s.evidence()
+	isNamed := func(name string) bool { return len(names) == 0 || slices.Contains(names, name) }
+	incidents := slices.DeleteFunc(ev.incidents(ev.diagnose(), s.now), func(found Incident) bool {
+		return found.To.Before(since) || !slices.ContainsFunc(found.Nodes, isNamed)
+	})
+	return &Report{survey: s, names: names, since: since, incidents: incidents}
+}
+
+// evidence returns the indexed content of the journals.
+func (s *Survey) evidence() *evidence {
+	ev := newEvidence(s.observers)
+	ev.packetsUseTCP = s.packetsUseTCP
+	ev.witness = s.witness
+	return ev
+}

@@ -1,0 +1,135 @@
+package history
+
+// This file groups outages into incidents, and fills in their wordings.
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
+)
+
+// Incident is a group of outages with a common cause. The exported fields are the JSON output.
+type Incident struct {
+	Kind   string    `json:"kind"`
+	Nodes  []string  `json:"nodes"`
+	From   time.Time `json:"from"`
+	To     time.Time `json:"to"`   // the time of the query if the incident is open
+	Open   bool      `json:"open"` // nothing shows that the incident is over
+	Text   string    `json:"text"`
+	Advice string    `json:"advice"`
+
+	summary string // the first sentence of Text, without its period
+}
+
+// incidents groups the outages that began together and have the same cause and phase, so that each
+// sentence is true of every member in the group. A partition is one incident until it has healed.
+func (ev *evidence) incidents(outages []*outage, now time.Time) []Incident {
+	compareKeys := func(a, b *outage) int {
+		if a.kind == kindSplit && b.kind == kindSplit {
+			return 0
+		}
+		order := cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.variant, b.variant), cmp.Compare(a.phase, b.phase),
+			cmp.Compare(btoi(a.isRemoved()), btoi(b.isRemoved())))
+		if order == 0 && a.kind == kindCertificate {
+			return slices.Compare(a.peers, b.peers)
+		}
+		return order
+	}
+	slices.SortStableFunc(outages, func(a, b *outage) int { return cmp.Or(compareKeys(a, b), cmp.Compare(a.from, b.from)) })
+	incidents := []Incident{}
+	for len(outages) > 0 {
+		n, end := 1, outages[0].to
+		for ; n < len(outages) && compareKeys(outages[0], outages[n]) == 0; n++ {
+			o := outages[n]
+			if o.from >= outages[n-1].from+ev.intervals(5) && (o.kind != kindSplit || o.from >= end) {
+				break
+			}
+			end = max(end, o.to)
+		}
+		incidents = append(incidents, ev.describe(outages[:n], now))
+		outages = outages[n:]
+	}
+	slices.SortStableFunc(incidents, func(a, b Incident) int { return a.From.Compare(b.From) })
+	return incidents
+}
+
+// describe returns the incident for a group of outages.
+func (ev *evidence) describe(group []*outage, now time.Time) Incident {
+	first := group[0]
+	words := wordingOf(first.cause)
+	if first.isRemoved() && first.kind != kindSplit {
+		words.advice = removedAdvice
+	}
+	names, peers := make(map[string]bool), make(map[string]bool)
+	to, open := -never, false
+	for _, o := range group {
+		names[o.name], to, open = true, max(to, o.endAt()), open || o.isOpen()
+		for _, peer := range o.peers {
+			peers[peer] = true
+			if o.variant == variantLink {
+				names[peer] = true
+			}
+		}
+	}
+	if open || to > 0 {
+		to = 0
+	}
+	state := "dead"
+	if first.phase == phaseSuspect {
+		state = "suspect"
+	}
+	nodes := sortedKeys(names)
+	oneSide, otherSide := sides(group)
+	placeholders := strings.NewReplacer(
+		"WHO", text.JoinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
+		"ONESIDE", text.JoinNames(oneSide), "OTHERSIDE", text.JoinNames(otherSide), "PEERS", text.JoinNames(sortedKeys(peers)),
+		"ADDRS", ev.addrsText(nodes))
+	fill := func(template string) string { return placeholders.Replace(text.Inflect(template, nodes)) }
+	summary := fill(words.summary)
+	if slices.Contains([]causeVariant{variantWitnessNoAcks, variantWitnessAccused, variantWitnessLinks}, first.variant) {
+		maps.Copy(names, peers) // they may be the ones that failed
+	}
+	return Incident{
+		Kind: string(first.kind), Nodes: sortedKeys(names), From: now.Add(first.from).UTC(), To: now.Add(max(to, first.from)).UTC(), Open: open,
+		Text:   strings.Join(append([]string{summary}, ev.timelineText(group, fill, now)...), ". ") + ".",
+		Advice: fill(words.advice), summary: summary,
+	}
+}
+
+// addrsText returns the distinct addresses of the named members.
+func (ev *evidence) addrsText(names []string) string {
+	addrs := make(map[string]bool)
+	for _, name := range names {
+		addrs[ev.member(name).addr] = true
+	}
+	return text.JoinNames(sortedKeys(addrs))
+}
+
+// lastedText returns how long the stalls or silences of a group lasted.
+func lastedText(group []*outage) string {
+	least, most := group[0].lasted, group[0].lasted
+	for _, o := range group {
+		least, most = min(least, o.lasted), max(most, o.lasted)
+	}
+	if text.Duration(least) == text.Duration(most) {
+		return text.Duration(most)
+	}
+	return "up to " + text.Duration(most)
+}
+
+// moveText returns the former address, and the new address if it is known, for a group that is a
+// single member that moved.
+func moveText(group []*outage) string {
+	o := group[0]
+	switch {
+	case len(group) > 1 || o.formerAddr == "":
+		return ""
+	case o.newAddr == "":
+		return ", after running at " + o.formerAddr
+	}
+	return ", " + o.newAddr + " instead of " + o.formerAddr
+}
