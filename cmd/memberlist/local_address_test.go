@@ -15,7 +15,6 @@ import (
 
 	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/advice"
-	"github.com/memberlist/memberlist/cmd/memberlist/internal/history"
 )
 
 // atIP makes a node advertise the given IP address with its own port.
@@ -41,11 +40,11 @@ func (n *testNetwork) startRoutableCluster(names ...string) *memberlist.Memberli
 }
 
 // runWhy runs why and returns its incidents.
-func (n *testNetwork) runWhy(addr string) []history.Incident {
+func (n *testNetwork) runWhy(addr string) []incident {
 	n.t.Helper()
 	out, stderr, status := n.runCLI("why", "-json", addr)
 	require.Zero(n.t, status, stderr)
-	var report struct{ Incidents []history.Incident }
+	var report struct{ Incidents []incident }
 	require.NoError(n.t, json.Unmarshal([]byte(out), &report))
 	return report.Incidents
 }

@@ -25,7 +25,6 @@ import (
 
 	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
-	"github.com/memberlist/memberlist/cmd/memberlist/internal/history"
 )
 
 // faultyCluster is a cluster on an in-memory network that can drop packets and connections
@@ -234,12 +233,12 @@ func (c *faultyCluster) create(node int, subnet byte) {
 }
 
 // why runs the command on a node's host, or outside, and returns the incidents.
-func (c *faultyCluster) why(vantage int) ([]history.Incident, error) {
+func (c *faultyCluster) why(vantage int) ([]incident, error) {
 	out, status := c.runWhy(vantage, "-json")
 	if status != exitOK {
 		return nil, errors.New(out)
 	}
-	var report struct{ Incidents []history.Incident }
+	var report struct{ Incidents []incident }
 	err := json.Unmarshal([]byte(out), &report)
 	return report.Incidents, err
 }
@@ -383,7 +382,7 @@ type mistake struct {
 	problem  string
 	when     string // relative to the fault
 	vantage  int    // the host that ran the query
-	incident history.Incident
+	incident incident
 }
 
 func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
@@ -456,7 +455,7 @@ func (trial faultTrial) run(t *testing.T) (mistakes []mistake) {
 	c := newFaultyCluster(t, trial.size)
 
 	var mu sync.Mutex // guards mistakes
-	check := func(allowed faultTrial, when string, vantage int, found []history.Incident) {
+	check := func(allowed faultTrial, when string, vantage int, found []incident) {
 		mu.Lock()
 		defer mu.Unlock()
 		for _, i := range found {
@@ -521,7 +520,7 @@ func (trial faultTrial) run(t *testing.T) (mistakes []mistake) {
 
 // problemWith returns what is wrong with an incident, or "" if nothing is. A partition affects all
 // nodes. Loss and delay can look like other faults, so the advice must then mention both.
-func (trial faultTrial) problemWith(i history.Incident) string {
+func (trial faultTrial) problemWith(i incident) string {
 	mentionsBoth := strings.Contains(i.Advice, "packet loss") && strings.Contains(i.Advice, "load")
 	switch {
 	case i.Kind != "unknown" && !slices.Contains(trial.kinds, i.Kind):
@@ -595,7 +594,7 @@ func TestWhyDoesNotBlameFirewallForFailedConnections(t *testing.T) {
 				c := newFaultyCluster(t, 4)
 				fault(c, 1)
 				// Push/pull partners are random, so the time until several connections have failed varies.
-				var found []history.Incident
+				var found []incident
 				for start := time.Now(); len(found) == 0; {
 					require.Less(t, time.Since(start), 20*time.Minute, "there is no incident")
 					time.Sleep(4 * time.Minute)

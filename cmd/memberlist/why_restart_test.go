@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
-	"github.com/memberlist/memberlist/cmd/memberlist/internal/history"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
@@ -66,12 +65,12 @@ func savedTrials() []faultTrial {
 // requireCause queries the cluster, and checks that an incident that began before the given time
 // has the trial's cause for each victim. Apart from leaves and restarts, there must be no other
 // kind of incident.
-func (trial faultTrial) requireCause(t *testing.T, c *faultyCluster, before time.Time) []history.Incident {
+func (trial faultTrial) requireCause(t *testing.T, c *faultyCluster, before time.Time) []incident {
 	t.Helper()
 	found, err := c.why(externalHost)
 	require.NoError(t, err)
 	require.Subset(t, append([]string{"left", "restarted"}, trial.kinds...), kindsOf(found), "%+v", found)
-	causes := slices.DeleteFunc(slices.Clone(found), func(i history.Incident) bool { return i.Kind != trial.kinds[0] || !i.From.Before(before) })
+	causes := slices.DeleteFunc(slices.Clone(found), func(i incident) bool { return i.Kind != trial.kinds[0] || !i.From.Before(before) })
 	var explained []string
 	for _, i := range causes {
 		explained = append(explained, i.Nodes...)

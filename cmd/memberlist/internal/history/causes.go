@@ -1,7 +1,7 @@
 package history
 
-// This file finds the cause of each outage. Two rules keep it from claiming
-// more than the evidence shows:
+// This file finds the cause of each outage. Two rules keep it from claiming more than the evidence
+// shows:
 //
 //   - A claim that something worked needs evidence that is newer than the failure.
 //   - The absence of an entry is evidence only once the entry would have had time to appear. Until
@@ -75,7 +75,8 @@ func (ev *evidence) isSymptom(o, other *outage) bool {
 // causeOf returns the cause of an outage by the first rule that applies. The kind is empty for a
 // suspicion that nothing confirms, because the fault may as well be the accuser's.
 func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
-	m, c := ev.member(o.name), cause{from: o.suspectedAt, to: o.rejoinedAt}
+	m := ev.member(o.name)
+	c := cause{from: o.suspectedAt, to: o.rejoinedAt}
 	if o.phase == phaseRejoined && o.rejoinedAt == never {
 		c.to = o.lastSeenAt
 	}
@@ -97,25 +98,33 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	case o.isLeave() && move != nil && m.tookOver(move, o.declaredAt):
 		return ev.takeoverCause(m, o, c, move, restartDeadline)
 	case o.isLeave():
-		c.kind, c.from, c.to = kindLeft, o.declaredAt, o.declaredAt
+		c.kind = kindLeft
+		c.from = o.declaredAt
+		c.to = o.declaredAt
 	case move == nil && wasStranded && !hasStalled:
 		c.kind, c.variant = kindUnknown, variantLocalAddress
 	case move == nil && ev.sharesAddress(m, o.onsetAt):
 		c.kind, c.variant = kindUnknown, variantSharedAddress
 	case m.result == queryReplaced && o.phase == phaseGone:
-		c.kind, c.variant, c.to = kindRestarted, variantReplaced, o.lastSeenAt
+		c.kind = kindRestarted
+		c.variant = variantReplaced
+		c.to = o.lastSeenAt
 	case episode != nil && !refused:
-		c.kind, c.episode = kindCertificate, episode
+		c.kind = kindCertificate
+		c.episode = episode
 		c.variant, c.peers = ev.summarizeEpisode(episode)
 	case move != nil && (m.tookOver(move, o.onsetAt) || m.formerProcessRanSince(move.source, o.onsetAt)):
 		return ev.takeoverCause(m, o, c, move, restartDeadline)
 	case o.phase == phaseSuspect && m.isBeingTakenOver():
 		c.kind, c.variant = kindMoved, variantPendingTakeover
-		c.formerAddr, c.newAddr = m.addr, m.otherProcess.addr
+		c.formerAddr = m.addr
+		c.newAddr = m.otherProcess.addr
 	case outlived && isCredible:
 		return inJournal
 	case move != nil:
-		c.kind, c.formerAddr, c.newAddr = kindMoved, move.source, ev.addrAfter(move, restartDeadline)
+		c.kind = kindMoved
+		c.formerAddr = move.source
+		c.newAddr = ev.addrAfter(move, restartDeadline)
 		if m.ranThrough(o.onsetAt, move.at) {
 			c.variant = variantRan
 		}
@@ -264,7 +273,9 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 		return ev.silenceCause(m, silence)
 	}
 	numAccusers, numNonAccusers := ev.contacts(m, o.onsetAt, c.to)
-	udp := slices.IndexFunc(udpFaults, func(u *outage) bool { return u.name == o.name && u.from < until && u.to > o.onsetAt })
+	udp := slices.IndexFunc(udpFaults, func(u *outage) bool {
+		return u.name == o.name && u.from < until && u.to > o.onsetAt
+	})
 	switch {
 	case udp >= 0:
 		c.kind = udpFaults[udp].kind
@@ -272,11 +283,15 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 		o.phase == phaseGone && numNonAccusers == 0 && silent > 0 && !ev.isSettled(-silence.lasted):
 		c.kind, c.variant = kindUnknown, variantTooEarly
 	case numNonAccusers > numAccusers, silent > 0 && ev.reportersWereSilent(o):
-		c.kind, c.peers = kindSplit, ev.reportersOf(o)
+		c.kind = kindSplit
+		c.peers = ev.reportersOf(o)
 	case numAccusers > 0 && silent > 0:
-		c.kind, c.lasted = kindOneWay, silence.lasted
+		c.kind = kindOneWay
+		c.lasted = silence.lasted
 	case 4*silent > length:
-		c.kind, c.lasted, c.from = kindCutOff, silence.lasted, silence.from
+		c.kind = kindCutOff
+		c.lasted = silence.lasted
+		c.from = silence.from
 	case m.refutedBetween(o.onsetAt, min(until, c.to-3*ev.interval)):
 		c.kind = kindLoss
 	default:
@@ -321,7 +336,8 @@ func (ev *evidence) hasTrustingPeer(m *observer, silence span) bool {
 	if ev.member(m.name).otherProcess == m {
 		return false
 	}
-	return silence.to > -ev.intervals(60) && slices.ContainsFunc(ev.peersAt(m, silence.from), func(peer *observer) bool {
+	isRecent := silence.to > -ev.intervals(60)
+	return isRecent && slices.ContainsFunc(ev.peersAt(m, silence.from), func(peer *observer) bool {
 		last := peer.lastChange(m.name, silence.to-ev.interval)
 		return peer.ranThrough(silence.from, silence.to) && (last == nil || last.to == memberlist.StateAlive)
 	})
@@ -344,10 +360,13 @@ func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, 
 	}
 	seen := map[string]bool{m.name: true, "": true}
 	for i := range m.entries {
-		e, earliest, latest := &m.entries[i], from+4*ev.interval, end-3*ev.interval
+		e := &m.entries[i]
+		earliest := from + 4*ev.interval
+		latest := end - 3*ev.interval
 		isAccuser := accusers[e.source]
 		if e.reason == memberlist.ReasonDenied { // the fault caused it, so it cannot be much older
-			isAccuser, earliest = true, from+ev.interval
+			isAccuser = true
+			earliest = from + ev.interval
 		} else if e.isObservation() || e.reason == memberlist.ReasonListed {
 			continue
 		}
@@ -357,7 +376,8 @@ func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, 
 		isWithin := func(at time.Duration) bool { return at >= earliest && at <= latest }
 		if !seen[e.source] && (isWithin(e.firstAt) || isWithin(e.at)) {
 			seen[e.source] = true
-			numAccusers, numNonAccusers = numAccusers+btoi(isAccuser), numNonAccusers+btoi(!isAccuser)
+			numAccusers = numAccusers + btoi(isAccuser)
+			numNonAccusers = numNonAccusers + btoi(!isAccuser)
 		}
 	}
 	return numAccusers, numNonAccusers
@@ -387,7 +407,8 @@ func (ev *evidence) quickRestarts() (found []*outage) {
 			for _, e := range ev.about[name] {
 				precedesStart := run.startKnown && e.at > run.from-ev.intervals(5) && e.at < run.from+ev.interval
 				if e.reason == memberlist.ReasonRefused && precedesStart && !ev.wasGoneAround(name, e.at, run.from) {
-					found = append(found, survivedOutage(name, cause{kind: kindRestarted, from: e.firstAt, to: run.from}))
+					restart := cause{kind: kindRestarted, from: e.firstAt, to: run.from}
+					found = append(found, survivedOutage(name, restart))
 					break
 				}
 			}

@@ -128,7 +128,9 @@ func (ev *evidence) indexRejections() {
 }
 
 func newEpisode(name string, first *rejection) *rejectionEpisode {
-	return &rejectionEpisode{name: name, firstAt: first.firstAt, lastAt: first.lastAt, endAt: first.endAt, times: first.times}
+	return &rejectionEpisode{
+		name: name, firstAt: first.firstAt, lastAt: first.lastAt, endAt: first.endAt, times: first.times,
+	}
 }
 
 // sideFailingQuery returns the node of an ongoing rejection with which this command's own handshake

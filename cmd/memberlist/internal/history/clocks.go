@@ -25,7 +25,8 @@ type changeID struct {
 // members record that change at about the same time: a member list can be much older than its
 // merge. Identities recur, because each process starts at the same incarnation.
 func (e *journalEntry) changeID() (id changeID, ok bool) {
-	return changeID{e.about, e.to, e.incarnation}, !e.isObservation() && e.reason != memberlist.ReasonListed
+	id = changeID{about: e.about, to: e.to, incarnation: e.incarnation}
+	return id, !e.isObservation() && e.reason != memberlist.ReasonListed
 }
 
 // changeIndex holds all records of each change.

@@ -1,7 +1,7 @@
 package history
 
-// This file finds out which process is behind a name or an address, where that is in doubt. local.go
-// and takeover.go draw the conclusions.
+// This file finds out which process is behind a name or an address, where that is in doubt.
+// local.go and takeover.go draw the conclusions.
 
 import (
 	"context"

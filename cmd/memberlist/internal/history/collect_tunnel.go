@@ -40,8 +40,8 @@ func (c *collector) queryWitness(ctx context.Context, target string) error {
 	witness := &observer{addr: list.Addr}
 	witness.record(fetchJournal(ctx, c.client, Member{Name: name, Addr: list.Addr}, c.client.Options().Timeout), c.now)
 	if witness.result != queryOK {
-		return cmp.Or(ctx.Err(),
-			fmt.Errorf("%s returned its member list but not its journal, and no advertised address responds", list.Addr))
+		return cmp.Or(ctx.Err(), fmt.Errorf(
+			"%s returned its member list but not its journal, and no advertised address responds", list.Addr))
 	}
 	witness.name = cmp.Or(witness.journalOwner(), list.Addr)
 	c.witness = witness
@@ -72,9 +72,11 @@ func (o *observer) journalOwner() string {
 		switch e := &o.entries[i]; {
 		case e.at < o.startedAt: // an earlier process may have had another name
 		case isComplete && e.isReturn(), // the first join is its own
-			e.reason == memberlist.ReasonPaused, e.reason == memberlist.ReasonHeardNobody, e.reason == memberlist.ReasonDenied:
+			e.reason == memberlist.ReasonPaused, e.reason == memberlist.ReasonHeardNobody,
+			e.reason == memberlist.ReasonDenied:
 			return e.about
-		case e.reason == memberlist.ReasonSilent, e.reason == memberlist.ReasonTimeout, e.reason == memberlist.ReasonAnswered:
+		case e.reason == memberlist.ReasonSilent, e.reason == memberlist.ReasonTimeout,
+			e.reason == memberlist.ReasonAnswered:
 			return e.source
 		}
 	}

@@ -1,9 +1,9 @@
 package history
 
-// This file decides whether a failure was real although no trusted member
-// recorded it. A stalled or isolated member accuses healthy peers, but it also accuses those that
-// have failed, and all survivors may be stalled. Its report therefore needs evidence that does not
-// depend on its probes: the accused member's own journal, a restart, or this command's query.
+// This file decides whether a failure was real although no trusted member recorded it. A stalled or
+// isolated member accuses healthy peers, but it also accuses those that have failed, and all
+// survivors may be stalled. Its report therefore needs evidence that does not depend on its probes:
+// the accused member's own journal, a restart, or this command's query.
 
 import (
 	"slices"
@@ -15,7 +15,8 @@ import (
 // isConfirmed reports whether other evidence confirms a report that has no trusted entries. earlier
 // holds the member's outages before that report.
 func (ev *evidence) isConfirmed(r *deathReport, earlier []*outage) bool {
-	name, returnedAt := r.entries[0].about, ev.returnAfter(r.entries)
+	name := r.entries[0].about
+	returnedAt := ev.returnAfter(r.entries)
 	isLatest := r == ev.reports[name][len(ev.reports[name])-1]
 	if isLatest && returnedAt == never && ev.isStillUnresponsive(r.entries) {
 		return true
@@ -74,7 +75,8 @@ func (ev *evidence) isUndisputed(accusations []*journalEntry) bool {
 func (ev *evidence) hasDissenter(accusation *journalEntry) bool {
 	from, to := accusation.at-accusation.lasted-ev.intervals(15), accusation.at+ev.intervals(15)
 	for _, peer := range ev.members {
-		if peer.name == accusation.about || !peer.ranThrough(accusation.at-accusation.lasted, to) || ev.hadStalled(peer, accusation.at) {
+		wasRunning := peer.ranThrough(accusation.at-accusation.lasted, to) && !ev.hadStalled(peer, accusation.at)
+		if peer.name == accusation.about || !wasRunning {
 			continue
 		}
 		hasAgreed := slices.ContainsFunc(ev.about[accusation.about], func(e *journalEntry) bool {

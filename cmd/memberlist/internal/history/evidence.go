@@ -1,12 +1,8 @@
 package history
 
-// This file indexes the journals, and decides which entries can be trusted. A
-// member that was stalled or isolated accuses healthy peers, so its entries from that time are
-// evidence only about itself, unless other evidence confirms them (confirmation.go).
-//
-// A journal entry is either a member's change of state or an observation, such as a refused
-// connection. A stall is a period in which a member's process did not run, and a silence is a
-// period in which the member did not receive any acks.
+// This file indexes the journals, and decides which entries can be trusted. A member that was
+// stalled or isolated (spans.go) accuses healthy peers, so its entries from that time are evidence
+// only about itself, unless other evidence confirms them (confirmation.go).
 
 import (
 	"cmp"
@@ -56,7 +52,8 @@ func newEvidence(observers []*observer) *evidence {
 		if other := ev.members[o.name]; other != nil && (other.hasJournal || !o.hasJournal) {
 			continue // two nodes have the same name
 		}
-		ev.members[o.name], ev.interval = o, max(ev.interval, o.interval)
+		ev.members[o.name] = o
+		ev.interval = max(ev.interval, o.interval)
 	}
 	ev.interval = cmp.Or(ev.interval, time.Second)
 	ev.alignSavedJournals()
@@ -123,7 +120,8 @@ func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journal
 		if latest.entries[0].isDeath() && !e.isDeath() {
 			return true
 		}
-		m, suspectedAt := ev.member(e.about), latest.firstAt-latest.entries[0].lasted
+		m := ev.member(e.about)
+		suspectedAt := latest.firstAt - latest.entries[0].lasted
 		mayHaveExited := m.mayHaveExited(suspectedAt) && !m.ranThrough(suspectedAt, e.at)
 		mayBeNewProcess := hasMoved || e.reason == memberlist.ReasonMoved || mayHaveExited
 		return sawReturn[e.observer] && mayBeNewProcess
@@ -140,7 +138,8 @@ func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journal
 			clear(sawReturn)
 			hasMoved = false
 		}
-		latest.entries, latest.lastAt = append(latest.entries, e), e.at
+		latest.entries = append(latest.entries, e)
+		latest.lastAt = e.at
 	}
 	return reports
 }
@@ -150,7 +149,8 @@ func (ev *evidence) reportNear(name string, at time.Duration) (nearest *deathRep
 	least := ev.intervals(30)
 	for _, r := range ev.reports[name] {
 		if distance := r.distanceTo(at); distance < least {
-			nearest, least = r, distance
+			nearest = r
+			least = distance
 		}
 	}
 	return nearest
@@ -169,7 +169,8 @@ func observersOf(entries []*journalEntry) map[*observer]bool {
 // members that recorded a death can record the return, and it must follow the latest repeated
 // death.
 func (ev *evidence) returnAfter(deaths []*journalEntry) time.Duration {
-	after, latest := deaths[0].at, make(map[*observer]*journalEntry)
+	after := deaths[0].at
+	latest := make(map[*observer]*journalEntry)
 	for _, e := range deaths {
 		if latest[e.observer] != nil {
 			after = e.at
@@ -184,47 +185,6 @@ func (ev *evidence) returnAfter(deaths []*journalEntry) time.Duration {
 		sawDeath[e.observer] = sawDeath[e.observer] || e == latest[e.observer]
 	}
 	return never
-}
-
-// span is a period in which a member was stalled or received no acks.
-type span struct {
-	from, to time.Duration
-	lasted   time.Duration // less than to-from if the condition was intermittent
-	times    int
-}
-
-// isOpen reports whether the span still lasted when the journal was read.
-func (s span) isOpen() bool { return s.to >= 0 }
-
-// findSelfObservations extracts the member's stalls and silences from its journal.
-func (o *observer) findSelfObservations() {
-	o.stalls, o.silences = nil, nil
-	for i := range o.entries {
-		e := &o.entries[i]
-		switch s := (span{e.firstAt, e.at, e.lasted, e.times}); {
-		case e.about != o.name || e.at <= e.firstAt:
-		case e.reason == memberlist.ReasonPaused:
-			o.stalls = append(o.stalls, s)
-		case e.reason == memberlist.ReasonHeardNobody:
-			o.silences = append(o.silences, s)
-		}
-	}
-}
-
-// overlap returns how much of a period the spans cover, and the union of the spans that touch it.
-func overlap(spans []span, from, to time.Duration) (inside time.Duration, union span) {
-	for _, s := range spans {
-		common := min(s.to, to) - max(s.from, from)
-		if common <= 0 {
-			continue
-		}
-		inside += time.Duration(float64(common) * float64(s.lasted) / float64(s.to-s.from))
-		if union.times == 0 {
-			union.from, union.to = s.from, s.to
-		}
-		union = span{min(union.from, s.from), max(union.to, s.to), union.lasted + s.lasted, union.times + max(s.times, 1)}
-	}
-	return inside, union
 }
 
 // lastChange returns the latest state change of a member that o recorded up to a time, or nil.
@@ -253,90 +213,6 @@ func (ev *evidence) peersAt(o *observer, at time.Duration) (peers []*observer) {
 	return peers
 }
 
-// inferSilences returns the periods in which a member lost all of several peers. Its journal does
-// not record these periods, because a node that has declared its peers dead no longer expects acks.
-func (ev *evidence) inferSilences(o *observer) (silences []span) {
-	var run []*journalEntry // deaths that o declared with no return in between
-	finish := func(to time.Duration) {
-		if len(run) == 0 {
-			return
-		}
-		// A node without acks waits three intervals, and then for one more probe, before it accuses
-		// a peer.
-		from, last := run[0].at-run[0].lasted-4*ev.interval, run[len(run)-1].at
-		to = min(to, o.runUntil(last))
-		run = nil
-		isLost := func(peer *observer) bool {
-			ours, theirs := o.lastChange(peer.name, last+ev.intervals(15)), peer.lastChange(o.name, last)
-			return ours != nil && ours.isAccusation() && ours.at < to || theirs != nil && theirs.isAccusation() ||
-				peer.result == queryUnreachable && to >= 0 && last > -ev.intervals(15)
-		}
-		remaining := ev.peersAt(o, last)
-		if len(remaining) > 1 || len(remaining) == 1 && !isLost(remaining[0]) || len(ev.peersAt(o, from)) < 2 {
-			return
-		}
-		for _, r := range ev.reports[o.name] { // its peers may have noticed first
-			if r.firstAt < last && ev.returnAfter(r.entries) > last {
-				from = min(from, r.firstAt-r.entries[0].lasted-ev.interval)
-			}
-		}
-		if recorded, _ := overlap(o.silences, from, to); recorded == 0 && to > from {
-			silences = append(silences, span{from, to, to - from, 1})
-		}
-	}
-	for i := range o.entries {
-		switch e := &o.entries[i]; {
-		case e.isReturn():
-			finish(e.at)
-		case e.reason == memberlist.ReasonTimeout:
-			if len(run) > 0 && e.at-run[len(run)-1].at > ev.intervals(30) {
-				run = nil
-			}
-			run = append(run, e)
-		}
-	}
-	finish(0)
-	return silences
-}
-
-// peersWereDown reports whether none of a member's peers could have sent it an ack during a
-// silence. Such a silence is not evidence of a fault in the member's own network.
-func (ev *evidence) peersWereDown(o *observer, silence span) bool {
-	unconnectable := slices.Concat(ev.rejections.peersDuring(o.name, silence.from, silence.to))
-	return !slices.ContainsFunc(ev.peersAt(o, silence.from), func(peer *observer) bool {
-		stalled, _ := overlap(peer.stalls, silence.from, silence.to)
-		last := o.lastChange(peer.name, silence.to)
-		hasLeft := last != nil && last.to == memberlist.StateLeft
-		down := 2*stalled > silence.lasted || hasLeft || slices.Contains(unconnectable, peer.name) ||
-			peer.isStranded || ev.wasNotRunning(peer, o, silence)
-		return !down
-	})
-}
-
-// wasNotRunning reports whether the lack of a running process explains why peer did not ack during
-// a silence of o. An exit does not explain a silence that was established by then, which only
-// the peer's accusation or removal of o proves: the start of an inferred silence is an estimate.
-func (ev *evidence) wasNotRunning(peer, o *observer, silence span) bool {
-	last := peer.lastChange(o.name, peer.runUntil(silence.from))
-	wasEstablished := last != nil && last.to != memberlist.StateAlive && peer.ranThrough(silence.from, silence.from+ev.intervals(8))
-	switch {
-	case wasEstablished, peer.ranThrough(silence.from, silence.to):
-		return false
-	case peer.nextStart(silence.from) < silence.to, ev.refusedBetween(peer.name, silence.from, silence.to):
-		return true
-	case silence.isOpen():
-		return peer.result == queryRefused || peer.result == queryHung
-	}
-	return peer.neverRecovered(o, silence.from)
-}
-
-// neverRecovered reports whether accuser accused o after the given time, and did not see that
-// process of o alive again.
-func (o *observer) neverRecovered(accuser *observer, after time.Duration) bool {
-	last := accuser.lastChange(o.name, o.nextStart(after)-1)
-	return last != nil && last.at > after && last.isAccusation()
-}
-
 // refusedBetween reports whether a member's host refused a peer's connection during a period.
 func (ev *evidence) refusedBetween(name string, from, to time.Duration) bool {
 	return slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
@@ -361,7 +237,7 @@ func (ev *evidence) hadStalled(o *observer, at time.Duration) bool {
 func (ev *evidence) hadConnectivity(e *journalEntry) bool {
 	silent, _ := overlap(e.observer.silences, e.at-10*ev.interval, e.at+ev.interval)
 	_, current := overlap(e.observer.silences, e.at-1, e.at)
-	isolated := silent >= 5*ev.interval || current.lasted >= 5*ev.interval || current.lasted > 0 && current.isOpen()
+	isolated := silent >= 5*ev.interval || current.lasted >= 5*ev.interval || (current.lasted > 0 && current.isOpen())
 	shutOut := ev.episodeDuring(e.observer.name, e.at-e.lasted-10*ev.interval, e.at) != nil
 	return !isolated && !shutOut
 }

@@ -110,9 +110,9 @@ func (s scenario) survey() *Survey {
 	return result
 }
 
-func (s scenario) explain() []Incident { return s.survey().Explain(nil, time.Time{}).incidents }
+func (s scenario) explain() []incident { return s.survey().Explain(nil, time.Time{}).incidents }
 
-func kindsOf(incidents []Incident) (kinds []string) {
+func kindsOf(incidents []incident) (kinds []string) {
 	for _, found := range incidents {
 		kinds = append(kinds, found.Kind)
 	}

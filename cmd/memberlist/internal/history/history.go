@@ -38,7 +38,7 @@ func (s *Survey) Time() time.Time { return s.now }
 func (s *Survey) Explain(names []string, since time.Time) *Report {
 	ev := s.evidence()
 	isNamed := func(name string) bool { return len(names) == 0 || slices.Contains(names, name) }
-	incidents := slices.DeleteFunc(ev.incidents(ev.diagnose(), s.now), func(found Incident) bool {
+	incidents := slices.DeleteFunc(ev.incidents(ev.diagnose(), s.now), func(found incident) bool {
 		return found.To.Before(since) || !slices.ContainsFunc(found.Nodes, isNamed)
 	})
 	return &Report{survey: s, names: names, since: since, incidents: incidents}

@@ -12,8 +12,8 @@ import (
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
-// Incident is a group of outages with a common cause. The exported fields are the JSON output.
-type Incident struct {
+// incident is a group of outages with a common cause. The exported fields are the JSON output.
+type incident struct {
 	Kind   string    `json:"kind"`
 	Nodes  []string  `json:"nodes"`
 	From   time.Time `json:"from"`
@@ -27,7 +27,7 @@ type Incident struct {
 
 // incidents groups the outages that began together and have the same cause and phase, so that each
 // sentence is true of every member in the group. A partition is one incident until it has healed.
-func (ev *evidence) incidents(outages []*outage, now time.Time) []Incident {
+func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 	compareKeys := func(a, b *outage) int {
 		if a.kind == kindSplit && b.kind == kindSplit {
 			return 0
@@ -39,10 +39,13 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []Incident {
 		}
 		return order
 	}
-	slices.SortStableFunc(outages, func(a, b *outage) int { return cmp.Or(compareKeys(a, b), cmp.Compare(a.from, b.from)) })
-	incidents := []Incident{}
+	slices.SortStableFunc(outages, func(a, b *outage) int {
+		return cmp.Or(compareKeys(a, b), cmp.Compare(a.from, b.from))
+	})
+	incidents := []incident{}
 	for len(outages) > 0 {
-		n, end := 1, outages[0].to
+		n := 1
+		end := outages[0].to
 		for ; n < len(outages) && compareKeys(outages[0], outages[n]) == 0; n++ {
 			o := outages[n]
 			if o.from >= outages[n-1].from+ev.intervals(5) && (o.kind != kindSplit || o.from >= end) {
@@ -53,21 +56,24 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []Incident {
 		incidents = append(incidents, ev.describe(outages[:n], now))
 		outages = outages[n:]
 	}
-	slices.SortStableFunc(incidents, func(a, b Incident) int { return a.From.Compare(b.From) })
+	slices.SortStableFunc(incidents, func(a, b incident) int { return a.From.Compare(b.From) })
 	return incidents
 }
 
 // describe returns the incident for a group of outages.
-func (ev *evidence) describe(group []*outage, now time.Time) Incident {
+func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	first := group[0]
 	words := wordingOf(first.cause)
 	if first.isRemoved() && first.kind != kindSplit {
 		words.advice = removedAdvice
 	}
 	names, peers := make(map[string]bool), make(map[string]bool)
-	to, open := -never, false
+	to := -never
+	open := false
 	for _, o := range group {
-		names[o.name], to, open = true, max(to, o.endAt()), open || o.isOpen()
+		names[o.name] = true
+		to = max(to, o.endAt())
+		open = open || o.isOpen()
 		for _, peer := range o.peers {
 			peers[peer] = true
 			if o.variant == variantLink {
@@ -86,17 +92,23 @@ func (ev *evidence) describe(group []*outage, now time.Time) Incident {
 	oneSide, otherSide := sides(group)
 	placeholders := strings.NewReplacer(
 		"WHO", text.JoinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
-		"ONESIDE", text.JoinNames(oneSide), "OTHERSIDE", text.JoinNames(otherSide), "PEERS", text.JoinNames(sortedKeys(peers)),
-		"ADDRS", ev.addrsText(nodes))
+		"ONESIDE", text.JoinNames(oneSide), "OTHERSIDE", text.JoinNames(otherSide),
+		"PEERS", text.JoinNames(sortedKeys(peers)), "ADDRS", ev.addrsText(nodes))
 	fill := func(template string) string { return placeholders.Replace(text.Inflect(template, nodes)) }
 	summary := fill(words.summary)
-	if slices.Contains([]causeVariant{variantWitnessNoAcks, variantWitnessAccused, variantWitnessLinks}, first.variant) {
+	switch first.variant {
+	case variantWitnessNoAcks, variantWitnessAccused, variantWitnessLinks:
 		maps.Copy(names, peers) // they may be the ones that failed
 	}
-	return Incident{
-		Kind: string(first.kind), Nodes: sortedKeys(names), From: now.Add(first.from).UTC(), To: now.Add(max(to, first.from)).UTC(), Open: open,
-		Text:   strings.Join(append([]string{summary}, ev.timelineText(group, fill, now)...), ". ") + ".",
-		Advice: fill(words.advice), summary: summary,
+	return incident{
+		Kind:    string(first.kind),
+		Nodes:   sortedKeys(names),
+		From:    now.Add(first.from).UTC(),
+		To:      now.Add(max(to, first.from)).UTC(),
+		Open:    open,
+		Text:    strings.Join(append([]string{summary}, ev.timelineText(group, fill, now)...), ". ") + ".",
+		Advice:  fill(words.advice),
+		summary: summary,
 	}
 }
 

@@ -53,7 +53,8 @@ type observer struct {
 	isStranded     bool // its local address explains why peers do not reach it; set by newEvidence
 }
 
-// journalEntry is a state change or an observation. Times are relative to Survey.now.
+// journalEntry is a member's change of state, or an observation such as a refused connection. Times
+// are relative to Survey.now.
 type journalEntry struct {
 	observer    *observer
 	about       string        // name of the member that the entry is about
@@ -140,7 +141,7 @@ func (e *journalEntry) isAccusation() bool { return e.isSuspicion() || e.isDeath
 
 // isEnd reports whether the entry records that a member died or left.
 func (e *journalEntry) isEnd() bool {
-	return e.isDeath() || e.isChangeTo(memberlist.StateLeft) && e.from != memberlist.StateDead
+	return e.isDeath() || (e.isChangeTo(memberlist.StateLeft) && e.from != memberlist.StateDead)
 }
 
 // isRemoval reports whether the entry records that a dead member was forgotten, or turned out to

@@ -1,8 +1,8 @@
 package history
 
-// This file finds network faults that members survived,. Each failure is
-// between two members and the fault can be at either end, so it is attributed to the member that
-// the most failures have in common.
+// This file finds network faults that members survived,. Each failure is between two members and
+// the fault can be at either end, so it is attributed to the member that the most failures have in
+// common.
 
 import (
 	"cmp"
@@ -19,6 +19,11 @@ type linkFailure struct {
 	times       int
 }
 
+// newLinkFailure returns the failure that an observation records, with the given number of occurrences.
+func newLinkFailure(e *journalEntry, times int) linkFailure {
+	return linkFailure{from: e.observer.name, to: e.about, firstAt: e.firstAt, at: e.at, times: times}
+}
+
 func (f linkFailure) involves(name string) bool { return f.from == name || f.to == name }
 
 // udpFaults finds members whose probes succeeded only through the TCP fallback ping. Each such
@@ -28,7 +33,7 @@ func (ev *evidence) udpFaults() []*outage {
 	for _, name := range sortedKeys(ev.about) {
 		for _, e := range ev.about[name] {
 			if e.reason == memberlist.ReasonOnlyStreams && ev.isTrusted(e) {
-				failures = append(failures, linkFailure{e.observer.name, name, e.firstAt, e.at, e.times})
+				failures = append(failures, newLinkFailure(e, e.times))
 			}
 		}
 	}
@@ -53,7 +58,7 @@ func (ev *evidence) tcpFaults() []*outage {
 				continue
 			}
 			if times, ok := ev.unexplainedFailures(e); ok {
-				failures = append(failures, linkFailure{e.observer.name, name, e.firstAt, e.at, times})
+				failures = append(failures, newLinkFailure(e, times))
 			}
 		}
 	}
@@ -97,7 +102,8 @@ func (ev *evidence) wasHealthy(name string, from, to time.Duration) bool {
 	}
 	return !slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
 		restarted := e.reason == memberlist.ReasonRefused && m.nextStart(e.firstAt) < to
-		return usedFallback(e) || e.at >= from && e.at <= to && (e.isAccusation() || e.isEnd() || restarted)
+		hasFailed := e.isAccusation() || e.isEnd() || restarted
+		return usedFallback(e) || (hasFailed && e.at >= from && e.at <= to)
 	})
 }
 
@@ -111,10 +117,15 @@ func (ev *evidence) lossFaults() []*outage {
 		for _, e := range ev.about[name] {
 			switch {
 			case e.isSuspicion() && !seen[e.incarnation]: // a refutation raises the incarnation
-				seen[e.incarnation], pending = true, e
+				seen[e.incarnation] = true
+				pending = e
 			case pending != nil && e.isChangeTo(memberlist.StateAlive):
-				if pending.source != name && ev.reportNear(name, pending.at) == nil && ev.reportNear(pending.source, pending.at) == nil {
-					failures = append(failures, linkFailure{pending.source, name, pending.at, pending.at, 1})
+				bothSurvived := ev.reportNear(name, pending.at) == nil &&
+					ev.reportNear(pending.source, pending.at) == nil
+				if pending.source != name && bothSurvived {
+					failures = append(failures, linkFailure{
+						from: pending.source, to: name, firstAt: pending.at, at: pending.at, times: 1,
+					})
 				}
 				pending = nil
 			}
@@ -126,7 +137,9 @@ func (ev *evidence) lossFaults() []*outage {
 	for _, o := range faults { // only the member's own journal can tell packet loss from stalls
 		m := ev.member(o.name)
 		if stalled, stall := overlap(m.stalls, o.from, o.lastSeenAt); stalled > 3*ev.interval/2 {
-			o.kind, o.variant, o.lasted = kindSlow, variantNone, stall.lasted
+			o.kind = kindSlow
+			o.variant = variantNone
+			o.lasted = stall.lasted
 		} else if !m.ranMostOf(o.from, o.lastSeenAt) {
 			o.kind, o.variant = kindUnknown, variantIntermittent
 		}
@@ -143,7 +156,8 @@ func (ev *evidence) attribute(kind incidentKind, failures []linkFailure, minTime
 	})
 	slices.SortStableFunc(failures, func(a, b linkFailure) int { return cmp.Compare(a.firstAt, b.firstAt) })
 	for len(failures) > 0 {
-		end, lastAt := 1, failures[0].at
+		end := 1
+		lastAt := failures[0].at
 		for ; end < len(failures) && failures[end].firstAt < lastAt+ev.intervals(60); end++ {
 			lastAt = max(lastAt, failures[end].at)
 		}
@@ -173,8 +187,9 @@ func (ev *evidence) mostInvolved(failures []linkFailure) (name string, times int
 		counts[f.to] += f.times
 	}
 	for _, candidate := range sortedKeys(counts) {
-		if n := counts[candidate]; n > times || n == times && ev.standsOut(candidate) {
-			name, times = candidate, n
+		if n := counts[candidate]; n > times || (n == times && ev.standsOut(candidate)) {
+			name = candidate
+			times = n
 		}
 	}
 	return name, times
@@ -192,11 +207,16 @@ func (ev *evidence) standsOut(name string) bool {
 // linkOutage returns the outage that consists of a member's failures.
 func (ev *evidence) linkOutage(kind incidentKind, name string, failures []linkFailure) *outage {
 	c := cause{kind: kind, from: never, to: -never}
-	peers, onlyOutgoing := make(map[string]bool), true
+	peers := make(map[string]bool)
+	onlyOutgoing := true
 	for _, f := range failures {
 		if f.involves(name) {
-			c.from, c.to, c.times = min(c.from, f.firstAt), max(c.to, f.at), c.times+f.times
-			peers[f.from], peers[f.to], onlyOutgoing = true, true, onlyOutgoing && f.from == name
+			c.from = min(c.from, f.firstAt)
+			c.to = max(c.to, f.at)
+			c.times = c.times + f.times
+			peers[f.from] = true
+			peers[f.to] = true
+			onlyOutgoing = onlyOutgoing && f.from == name
 		}
 	}
 	delete(peers, name)
@@ -208,7 +228,8 @@ func (ev *evidence) linkOutage(kind incidentKind, name string, failures []linkFa
 		c.variant = variantOutgoing
 	}
 	o := survivedOutage(name, c)
-	if !ev.isSettled(c.to) || kind == kindTCPBlocked && ev.member(name).result > queryOK && c.to > -ev.intervals(120) {
+	stillBlocksQuery := kind == kindTCPBlocked && ev.member(name).result > queryOK && c.to > -ev.intervals(120)
+	if !ev.isSettled(c.to) || stillBlocksQuery {
 		o.to = never // nothing shows that the fault has ended
 	}
 	return o

@@ -1,8 +1,8 @@
 package history
 
-// This file deals with members that advertise a local address, such as
-// 127.0.0.1, while other members advertise routable ones. That works on a single host. Otherwise
-// the member is stranded: whoever uses its address from another host reaches only their own host.
+// This file deals with members that advertise a local address, such as 127.0.0.1, while other
+// members advertise routable ones. That works on a single host. Otherwise the member is stranded:
+// whoever uses its address from another host reaches only their own host.
 
 import (
 	"slices"
@@ -45,7 +45,8 @@ func (ev *evidence) movedAt(name string) time.Duration {
 // stayedAlive reports whether a member has gone unsuspected at its current address for longer than
 // the failure detector needs, which shows that its peers could reach that address.
 func (ev *evidence) stayedAlive(name string) bool {
-	movedAt, aliveAt := ev.movedAt(name), never
+	movedAt := ev.movedAt(name)
+	aliveAt := never
 	for _, e := range ev.about[name] {
 		switch {
 		case e.at < movedAt:

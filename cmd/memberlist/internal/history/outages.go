@@ -1,7 +1,7 @@
 package history
 
-// This file finds the outages: which member was dead or suspect, from when to
-// when, and whether that is over. causes.go explains them.
+// This file finds the outages: which member was dead or suspect, from when to when, and whether
+// that is over. causes.go explains them.
 
 import (
 	"slices"
@@ -50,11 +50,13 @@ func (ev *evidence) outagesOf(name string) (outages []*outage, mistaken []*journ
 			}
 			entries = r.entries
 		}
-		if n := len(outages); n > 0 && outages[n-1].rejoinedAt > r.firstAt && !ev.rejoinedBetween(name, outages[n-1].lastSeenAt, r.firstAt) {
+		if n := len(outages); n > 0 && outages[n-1].rejoinedAt > r.firstAt &&
+			!ev.rejoinedBetween(name, outages[n-1].lastSeenAt, r.firstAt) {
 			continue // a member learned of the previous death late
 		}
 		o := ev.newOutage(name, phaseGone, entries)
-		o.declaredAt, o.rejoinedAt = entries[0].at, ev.returnAfter(entries)
+		o.declaredAt = entries[0].at
+		o.rejoinedAt = ev.returnAfter(entries)
 		if n := len(outages); n > 0 && outages[n-1].phase == phaseGone {
 			outages[n-1].phase = phaseRejoined
 		}
@@ -180,5 +182,7 @@ func survivedOutage(name string, c cause) *outage {
 
 // isOpen reports whether the outage may still be going on.
 func (o *outage) isOpen() bool {
-	return o.kind != kindLeft && o.variant != variantReplaced && !o.isRemoved() && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
+	isGoneForGood := o.kind == kindLeft || o.variant == variantReplaced || o.isRemoved()
+	isUnresolved := o.phase == phaseSuspect || o.phase == phaseGone || o.to == never
+	return isUnresolved && !isGoneForGood
 }

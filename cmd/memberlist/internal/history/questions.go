@@ -125,7 +125,9 @@ func (h *History) Observations(reasons ...memberlist.ChangeReason) (found []Obse
 	for _, o := range h.observers {
 		for i := range o.entries {
 			if e := &o.entries[i]; slices.Contains(reasons, e.reason) {
-				found = append(found, Observation{Member: e.about, Reason: e.reason, Detail: e.source, Age: -e.at, entry: e})
+				found = append(found, Observation{
+					Member: e.about, Reason: e.reason, Detail: e.source, Age: -e.at, entry: e,
+				})
 			}
 		}
 	}

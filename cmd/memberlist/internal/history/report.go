@@ -24,7 +24,7 @@ type Report struct {
 	survey    *Survey
 	names     []string   // the members that the user asked about; empty for all
 	since     time.Time  // the start of the period that the user asked about; zero for any time
-	incidents []Incident // oldest first
+	incidents []incident // oldest first
 }
 
 // Invocation is the command line of why, from which a report builds the commands that it suggests.
@@ -37,7 +37,7 @@ type Invocation struct {
 
 // jsonReport is the JSON output.
 type jsonReport struct {
-	Incidents []Incident `json:"incidents"`
+	Incidents []incident `json:"incidents"`
 	Notes     []string   `json:"notes,omitempty"`
 	Version   int        `json:"version"`
 }
@@ -207,7 +207,8 @@ func (o *observer) remark() string {
 	case o.isStranded && o.result != queryOK:
 		return "did not respond at " + o.addr + ", an address that other hosts cannot reach."
 	case o.result == queryReplaced:
-		return "{was|were} replaced: {its address now belongs to another member|their addresses now belong to other members}."
+		return "{was|were} replaced: " +
+			"{its address now belongs to another member|their addresses now belong to other members}."
 	case o.state == memberlist.StateDead:
 		return "{is|are} listed as dead and " + result + "."
 	case o.state == memberlist.StateSuspect:

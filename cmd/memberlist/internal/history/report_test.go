@@ -34,7 +34,7 @@ func TestWhyLimitsQuietPeriodToJournals(t *testing.T) {
 
 func TestWhyShortListEndsWithRunnableCommand(t *testing.T) {
 	var out strings.Builder
-	report := &Report{incidents: []Incident{{Nodes: []string{"-web 1"}}}}
+	report := &Report{incidents: []incident{{Nodes: []string{"-web 1"}}}}
 	report.writeSummaries(&out, Invocation{Target: "10.0.0.5"})
 	require.Contains(t, out.String(), ": memberlist why -- 10.0.0.5 '-web 1'\n")
 }

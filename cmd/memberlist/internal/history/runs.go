@@ -1,8 +1,8 @@
 package history
 
-// This file finds out when each of a member's processes ran. With
-// Config.PeersFile, a journal begins with the entries of earlier processes, which are evidence just
-// like those of the current process.
+// This file finds out when each of a member's processes ran. With Config.PeersFile, a journal
+// begins with the entries of earlier processes, which are evidence just like those of the current
+// process.
 
 import (
 	"slices"
@@ -98,7 +98,7 @@ func (o *observer) recordedFailureAfter(at time.Duration) bool {
 
 // mayHaveExited reports whether the member's process may have exited after the given time.
 func (o *observer) mayHaveExited(after time.Duration) bool {
-	return o.result != queryOK || o.hasJournal && o.startedAt > after
+	return o.result != queryOK || (o.hasJournal && o.startedAt > after)
 }
 
 // savesJournal reports whether the member's journal has entries of an earlier process, which shows

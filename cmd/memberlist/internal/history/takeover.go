@@ -1,8 +1,8 @@
 package history
 
-// This file deals with two processes that had one name at the same time, as
-// in a start-first update, or when an isolated member is replaced. When the old process stops
-// responding, the new one takes over the name. Its journal does not explain that outage.
+// This file deals with two processes that had one name at the same time, as in a start-first
+// update, or when an isolated member is replaced. When the old process stops responding, the new
+// one takes over the name. Its journal does not explain that outage.
 
 import (
 	"slices"
@@ -40,7 +40,9 @@ func (ev *evidence) isBySuccessor(e *journalEntry, after time.Duration) bool {
 // takeoverCause returns the cause of an outage that ended when a running process took over the
 // member's name. The cause is the move itself, unless the former process still exists and shows a
 // fault. c holds the period of the outage.
-func (ev *evidence) takeoverCause(m *observer, o *outage, c cause, move *journalEntry, restartDeadline time.Duration) cause {
+func (ev *evidence) takeoverCause(
+	m *observer, o *outage, c cause, move *journalEntry, restartDeadline time.Duration,
+) cause {
 	c.kind, c.variant = kindMoved, variantTakeover
 	switch former := m.otherProcess; {
 	case o.isLeave():
@@ -53,7 +55,9 @@ func (ev *evidence) takeoverCause(m *observer, o *outage, c cause, move *journal
 			c.from = min(c.from, o.suspectedAt)
 		}
 	}
-	c.formerAddr, c.newAddr, c.wasTakenOver = move.source, ev.addrAfter(move, restartDeadline), true
+	c.formerAddr = move.source
+	c.newAddr = ev.addrAfter(move, restartDeadline)
+	c.wasTakenOver = true
 	return c
 }
 
@@ -96,7 +100,8 @@ func (ev *evidence) successorFaults(outages []*outage) (found []*outage) {
 // claimant is running. The peers then accept the claimant within seconds.
 func (o *observer) isBeingTakenOver() bool {
 	other := o.otherProcess
-	if other == nil || o.state != memberlist.StateSuspect || (o.result != queryRefused && o.result != queryUnreachable) {
+	isAbsent := o.result == queryRefused || o.result == queryUnreachable
+	if other == nil || o.state != memberlist.StateSuspect || !isAbsent {
 		return false
 	}
 	return other.result == queryOK && (other.ownsJournal() || !other.hasJournal)

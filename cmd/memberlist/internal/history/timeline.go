@@ -54,8 +54,10 @@ func newTimeline(group []*outage, now time.Time) *timeline {
 		suspectedAt: never, declaredAt: never, lastSeenAt: -never, rejoinedAt: -never, removedAt: never,
 	}
 	for _, o := range group {
-		t.suspectedAt, t.declaredAt = min(t.suspectedAt, o.suspectedAt), min(t.declaredAt, o.declaredAt)
-		t.lastSeenAt, t.rejoinedAt = max(t.lastSeenAt, o.lastSeenAt), max(t.rejoinedAt, o.rejoinedAt)
+		t.suspectedAt = min(t.suspectedAt, o.suspectedAt)
+		t.declaredAt = min(t.declaredAt, o.declaredAt)
+		t.lastSeenAt = max(t.lastSeenAt, o.lastSeenAt)
+		t.rejoinedAt = max(t.rejoinedAt, o.rejoinedAt)
 		t.phase = max(t.phase, o.phase)
 		if o.isRemoved() {
 			t.removedAt = min(t.removedAt, o.removal.at)
@@ -96,7 +98,8 @@ func (t *timeline) ongoingText() string {
 
 // suspicionText describes a suspicion that is still open.
 func (t *timeline) suspicionText() string {
-	return fmt.Sprintf("{It has|They have} been suspect since %s and {has|have} not been declared dead yet", t.clock(t.suspectedAt))
+	return fmt.Sprintf("{It has|They have} been suspect since %s and {has|have} not been declared dead yet",
+		t.clock(t.suspectedAt))
 }
 
 // deathText states when the members were suspected and declared dead.
@@ -108,7 +111,7 @@ func (t *timeline) deathText() string {
 		return ""
 	case t.first.variant == variantHandover:
 		return "{The old process|The first of the old processes} left the cluster gracefully at " + declared
-	case t.first.kind == kindSplit || t.numOutages > 1 && wasSuspect:
+	case t.first.kind == kindSplit || (t.numOutages > 1 && wasSuspect):
 		return fmt.Sprintf("The first suspicion was at %s and the first death at %s", suspected, declared)
 	case wasSuspect:
 		return fmt.Sprintf("It became suspect at %s and was declared dead at %s", suspected, declared)
@@ -145,7 +148,7 @@ func (t *timeline) rejoinText() string {
 // restarted, and otherwise "". Such a stall is known from the member's journal file.
 func (ev *evidence) priorStallText(group []*outage) string {
 	o := group[0]
-	if len(group) > 1 || o.kind != kindRestarted && o.kind != kindMoved || o.wasTakenOver {
+	if len(group) > 1 || (o.kind != kindRestarted && o.kind != kindMoved) || o.wasTakenOver {
 		return ""
 	}
 	stalled, _ := overlap(ev.member(o.name).stalls, o.onsetAt-time.Minute, o.declaredAt)

@@ -60,7 +60,8 @@ func (ev *evidence) limitToWitness(o *outage) {
 	case o.variant == variantFalsePositive:
 		o.variant = variantWitnessAccused
 	case o.variant == variantJournalUnavailable:
-		o.variant, o.peers = variantOutOfReach, []string{ev.witness.name}
+		o.variant = variantOutOfReach
+		o.peers = []string{ev.witness.name}
 	case o.kind == kindRestarted && o.variant == variantNone:
 		o.variant = variantRefusing
 	case o.kind == kindMoved && o.variant == variantNone: // it need not have restarted
