@@ -6,10 +6,8 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"math/big"
-	"net"
 	"os"
 	"slices"
 	"strings"
@@ -120,32 +118,6 @@ func TestCertificateRevocationIsNamed(t *testing.T) {
 	})
 	out, _, _ := runCLI(t, append([]string{"why"}, args...)...)
 	require.Contains(t, out, "The certificate of x was rejected by ")
-}
-
-// The same failures follow from a wrong flag of the command, so they alone do not blame a member.
-func TestCertificateErrorsOfCommandDoNotBlameMember(t *testing.T) {
-	for _, err := range []error{
-		x509.UnknownAuthorityError{},
-		x509.HostnameError{Certificate: new(x509.Certificate), Host: "a"},
-		&net.OpError{Op: "remote error", Err: errors.New("tls: certificate required")},
-		memberlist.ErrLabelMismatch, // a node closes the connection silently if VerifyPeer fails
-		memberlist.ErrDecrypt,
-	} {
-		p := &checkedNode{nodeInfo: nodeInfo{Name: "a"}, err: err, noAck: true, usesTLS: true}
-		p.node.Name = "a"
-		findings := diagnose([]*checkedNode{p})
-		require.Len(t, findings, 1)
-		require.Contains(t, findings[0].Advice, "The evidence does not show which side is wrong", err)
-	}
-}
-
-func TestCertificateOfJoiningNodeIsReportedByHost(t *testing.T) {
-	s := newScenario("a")
-	s.observe("a", queryTime-5, 0, memberlist.ReasonCertificateMismatch, "a", "10.0.0.9")
-	got := rejectedPeers(s.history(), nil, nil)
-	require.Len(t, got, 1)
-	require.Equal(t, "certificate", got[0].Kind)
-	require.Equal(t, []string{"10.0.0.9"}, got[0].Nodes)
 }
 
 // A node with other NextProtos ends the handshake before it has seen the command's certificate.

@@ -4,15 +4,12 @@ package main
 
 import (
 	"context"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -45,7 +42,7 @@ func TestDoctorReportsClaimantOnlyWhileItRuns(t *testing.T) {
 		report := reportIn(t, n.environment(), addr)
 		require.Equal(t, []int{4, 4}, []int{report.Members, report.Examined})
 		require.Len(t, report.Findings, 1)
-		require.Equal(t, findingName, report.Findings[0].Kind)
+		require.Equal(t, "name", report.Findings[0].Kind)
 		require.Contains(t, report.Findings[0].Advice, "Change Config.Name on the node at "+claimed)
 		require.NotContains(t, report.Findings[0].Advice, "Serf")
 		require.Empty(t, report.Notes)
@@ -56,7 +53,7 @@ func TestDoctorReportsClaimantOnlyWhileItRuns(t *testing.T) {
 		require.Equal(t, 4, report.Members)
 		require.Empty(t, report.Findings)
 		require.Contains(t, report.Notes[0], "seems to have stopped or been renamed: x at "+claimed)
-		require.Contains(t, n.runDoctor(addr, claimed), findingSilent, "a given address has to respond")
+		require.Contains(t, n.runDoctor(addr, claimed), "silent", "a given address has to respond")
 
 		time.Sleep(time.Minute)
 		require.Empty(t, reportIn(t, n.environment(), addr).Notes)
@@ -89,7 +86,7 @@ func TestDoctorFindsDuplicateThatOnlyAnotherMemberLists(t *testing.T) {
 		nodes, _ := n.startOverlap()
 		out, _, _ := n.runCLI("members", addrOf(nodes[1]))
 		require.NotContains(t, out, "second process")
-		require.Contains(t, n.runDoctor(addrOf(nodes[1]))[findingName].Text, "Two nodes are named x")
+		require.Contains(t, n.runDoctor(addrOf(nodes[1]))["name"].Text, "Two nodes are named x")
 	})
 }
 
@@ -109,7 +106,7 @@ func TestDoctorChecksClaimantsOfEveryList(t *testing.T) {
 			"a former member's list": {{x, {"b", n.serveLists([]record{x, running})}}, without},
 			"a claimant's list":      {{x, {"x", n.serveLists([]record{x, running})}}},
 		} {
-			f := n.runDoctor(n.serveLists(lists...))[findingName]
+			f := n.runDoctor(n.serveLists(lists...))["name"]
 			require.Equal(t, "Two nodes are named x: one at "+x.addr+" and one at "+running.addr+".", f.Text, source)
 		}
 	})
@@ -119,7 +116,7 @@ func TestDoctorReportsDuplicateThroughTunnel(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 		claimed := addrOf(n.startNode("x"))
 		tunnel := n.serveLists([]record{{"x", n.closedAddr()}, {"x", claimed}})
-		require.Contains(t, n.runDoctor(tunnel)[findingName].Text, "Another process has its name, at "+claimed)
+		require.Contains(t, n.runDoctor(tunnel)["name"].Text, "Another process has its name, at "+claimed)
 	})
 }
 
@@ -128,9 +125,10 @@ func TestDoctorDoesNotAdviseRestartDuringTakeover(t *testing.T) {
 		nodes, second := n.startOverlap(withoutProbes, func(cfg *memberlist.Config) { cfg.PushPullInterval = time.Hour })
 		require.NoError(t, nodes[3].Shutdown())
 		findings := n.runDoctor(addrOf(nodes[0]))
-		require.Equal(t, []string{findingName}, sortedKeys(findings))
-		require.Contains(t, findings[findingName].Text, "Another process has its name, at "+addrOf(second))
-		require.Equal(t, movedAdvice, findings[findingName].Advice)
+		require.Equal(t, []string{"name"}, sortedKeys(findings))
+		require.Contains(t, findings["name"].Text, "Another process has its name, at "+addrOf(second))
+		require.Equal(t, "If it has moved, the members accept the new address after they have declared the former one dead, or dropped it. "+
+			"If this persists, two nodes may have that name: look for a process at each of these addresses.", findings["name"].Advice)
 	})
 }
 
@@ -144,45 +142,22 @@ func TestDoctorDoesNotAdviseRestartIfOnlySeedHasFormerAddress(t *testing.T) {
 	})
 }
 
-func TestDoctorAllowsForLegacyNodesAfterDeathAtFormerAddress(t *testing.T) {
-	x := &checkedNode{nodeInfo: nodeInfo{Name: "x", Addr: "10.0.0.1:2"}, node: listed("x", 2, memberlist.StateAlive)}
-	for port, want := range map[uint16]string{1: "^Check the firewalls.* If b runs hashicorp/memberlist, wait", 2: "^Check the firewalls.*packet loss"} {
-		list := newNodeIndex().addList([]memberlist.NodeState{listed("x", port, memberlist.StateDead)})
-		b := &checkedNode{nodeInfo: nodeInfo{Name: "b"}, list: list}
-		require.Regexp(t, want, findAccused([]string{"x"}, []*checkedNode{b, x})[0].Advice)
-	}
-}
-
-func TestDoctorKeepsCauseOfDeathAtFormerAddress(t *testing.T) {
-	listsDead := func(name string) *nodeList {
-		return newNodeIndex().addList([]memberlist.NodeState{listed(name, 1, memberlist.StateDead)})
-	}
-	a := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "[2001:db8::1]:2"}, node: listed("a", 2, memberlist.StateAlive)}
-	b := &checkedNode{nodeInfo: nodeInfo{Name: "b", Addr: "10.0.0.1:1"}, node: listed("b", 1, memberlist.StateAlive), list: listsDead("a")}
-	diagnosis := func() string { return fmt.Sprint(findAccused([]string{"a", "b"}, []*checkedNode{a, b})) }
-	require.Contains(t, diagnosis(), "IPv6")
-
-	a.Addr = "10.0.0.1:2"
-	a.list = listsDead("b")
-	require.Contains(t, diagnosis(), "The cluster is partitioned")
-}
-
 func TestDoctorWarnsThatLegacyNodesRejectNewAddress(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 		for _, meta := range [][]byte{nil, serfMeta(t, nil)} {
-			require.Contains(t, n.runDoctor(n.legacyNode(meta))[findingSilent].Advice, "these nodes can reject that address")
+			require.Contains(t, n.runDoctor(n.legacyNode(meta))["silent"].Advice, "these nodes can reject that address")
 		}
 		nodes := n.startCluster([]string{"a", "x"})
 		require.NoError(t, nodes[1].Shutdown())
 		time.Sleep(10 * time.Second)
-		require.NotContains(t, n.runDoctor(addrOf(nodes[0]))[findingSilent].Advice, "reject that address")
+		require.NotContains(t, n.runDoctor(addrOf(nodes[0]))["silent"].Advice, "reject that address")
 	})
 }
 
 func TestDoctorTellsSerfUsersWhereNameIsSet(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 		nodes, _ := n.startOverlap(withSerfTags(t, nil), withoutReconnecting)
-		require.Contains(t, n.runDoctor(addrOf(nodes[0]))[findingName].Advice, "the agent's node name")
+		require.Contains(t, n.runDoctor(addrOf(nodes[0]))["name"].Advice, "the agent's node name")
 	})
 }
 
@@ -209,7 +184,7 @@ func TestDoctorReportsClaimantWithAnotherPrimaryKey(t *testing.T) {
 		nodes := n.startCluster([]string{"a", "x"}, primary(old))
 		second := n.startClaimant("second", "x", nodes[0], primary(next))
 		findings := n.runDoctor("-key", base64.StdEncoding.EncodeToString(old), addrOf(nodes[0]))
-		require.Contains(t, findings[findingName].Text, "The node at "+addrOf(second)+" did not confirm its name")
+		require.Contains(t, findings["name"].Text, "The node at "+addrOf(second)+" did not confirm its name")
 	})
 }
 
@@ -258,40 +233,11 @@ func TestCommandsCallDeadMemberReplacedByClaimant(t *testing.T) {
 	})
 }
 
-func TestClaimantStatusFollowsFromError(t *testing.T) {
-	unreachable := func(err error) error { return &memberlist.UnreachableError{Err: err} }
-	alert := &net.OpError{Op: "remote error", Err: errors.New("tls: bad certificate")}
-	seeds := []*checkedNode{{list: newNodeIndex().addList([]memberlist.NodeState{listed("y", 3, memberlist.StateAlive)})}}
-	for name, test := range map[string]struct {
-		addr string
-		err  error
-		want claimantStatus
-	}{
-		"refused":                           {"10.0.0.1:2", unreachable(syscall.ECONNREFUSED), claimantStopped},
-		"refused by this host":              {"127.0.0.1:2", unreachable(syscall.ECONNREFUSED), claimantUnknown},
-		"another service":                   {"10.0.0.1:2", &memberlist.UnknownProtocolError{}, claimantStopped},
-		"no route":                          {"10.0.0.1:2", unreachable(syscall.EHOSTUNREACH), claimantUnknown},
-		"hung, or behind a proxy":           {"10.0.0.1:2", memberlist.ErrTimeout, claimantUnknown},
-		"rejects the certificate":           {"10.0.0.1:2", alert, claimantRejecting},
-		"has an unknown CA":                 {"10.0.0.1:2", x509.UnknownAuthorityError{}, claimantRejecting},
-		"has another name's certificate":    {"10.0.0.1:2", x509.HostnameError{}, claimantUnknown},
-		"a member with its own certificate": {"10.0.0.1:3", x509.HostnameError{}, claimantStopped},
-		"responds in plaintext":             {"10.0.0.1:2", memberlist.ErrNotEncrypted, claimantRejecting},
-		"rejects encryption":                {"10.0.0.1:2", errors.Join(memberlist.ErrEncrypted, &memberlist.RemoteError{}), claimantUnknown},
-		"a member with another key":         {"10.0.0.1:3", memberlist.ErrDecrypt, claimantUnknown},
-	} {
-		member := &checkedNode{nodeInfo: nodeInfo{Name: "x", Addr: "10.0.0.1:1"}}
-		p := &checkedClaimant{checkedNode: member.atAddr(test.addr), member: member}
-		p.noAck, p.err = true, test.err
-		require.Equal(t, test.want, p.classify(seeds), name)
-	}
-}
-
 func TestDoctorFindsClaimantWithoutUDP(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
 		nodes, _ := n.startOverlap(withoutProbes)
 		n.SetLoss(1)
-		require.Contains(t, n.runDoctor(addrOf(nodes[0]))[findingName].Text, "Two nodes are named x")
+		require.Contains(t, n.runDoctor(addrOf(nodes[0]))["name"].Text, "Two nodes are named x")
 	})
 }
 

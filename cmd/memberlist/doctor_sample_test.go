@@ -4,14 +4,10 @@ package main
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/memberlist/memberlist"
 )
 
 func TestDoctorFindsDeadMembersWithAnyNumberOfAddresses(t *testing.T) {
@@ -42,28 +38,6 @@ func TestDoctorExaminesEveryGivenAddress(t *testing.T) {
 		for _, f := range report.Findings {
 			kinds = append(kinds, f.Kind)
 		}
-		require.Subset(t, kinds, []string{findingSilent, findingViews})
+		require.Subset(t, kinds, []string{"silent", "views"})
 	})
-}
-
-func TestSamplePrefersMembersThatMayBeFindings(t *testing.T) {
-	state := func(name string, port int, state memberlist.NodeStateType) memberlist.NodeState {
-		return memberlist.NodeState{Node: memberlist.Node{Name: name, Addr: []byte{10, 0, 0, 1}, Port: uint16(port)}, State: state}
-	}
-	first := []memberlist.NodeState{state("x", 100, memberlist.StateAlive)}
-	for port := range 20 {
-		first = append(first, state(fmt.Sprint("old", port), port, memberlist.StateDead), state(fmt.Sprint("new", port), port, memberlist.StateAlive))
-	}
-	second := slices.Clone(first)
-	second[0].State = memberlist.StateDead
-	var nodes []*checkedNode
-	for i := range first {
-		nodes = append(nodes, &checkedNode{nodeInfo: newNodeInfo(&first[i]), node: first[i]})
-	}
-	names := newNodeIndex()
-	seeds := []*checkedNode{{list: names.addList(first)}, {list: names.addList(second)}}
-	c := &command{environment: environment{random: rand.New(rand.NewPCG(testSeed(t), 0))}}
-	sample := c.chooseSample(nodes, seeds, nil, 1)
-	require.Len(t, sample, 1)
-	require.Equal(t, "x", sample[0].Name, "only the second seed lists it as dead, and the other dead names were replaced")
 }

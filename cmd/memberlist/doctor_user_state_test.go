@@ -37,7 +37,7 @@ func TestDoctorComparesUserStates(t *testing.T) {
 				join(t, n.startNode("b", withState(test.lenB)), a)
 				findings := n.runDoctor(a.LocalNode().Address())
 				require.Len(t, findings, len(test.want))
-				require.Equal(t, test.want, findings[findingState].Nodes)
+				require.Equal(t, test.want, findings["state"].Nodes)
 			})
 		})
 	}

@@ -21,8 +21,8 @@ const tlsHint = ": set -tls-ca, -tls-cert and -tls-key"
 func (c *command) hint(err error) string {
 	var flagHint, causeHint, addressHint, lossHint, retry string
 	if c.flags.Lookup("transport") != nil { // the command sends requests to a node
-		causeHint = text.Sentences(
-			advice.ForTimeout(err), advice.ForTransport(err, c.options.Transport), advice.ForCertificateName(err, c.options))
+		causeHint = text.Sentences(advice.ForTimeout(err),
+			advice.ForTransport(err, c.options.Transport), advice.ForCertificateName(err, c.options))
 		lossHint = advice.ForDelay(err)
 	}
 	isRefusedByApplication := c.options.Transport != client.TransportStandard && client.IsRefused(err)

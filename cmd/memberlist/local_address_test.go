@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
-	"syscall"
 	"testing"
 	"time"
 
@@ -94,32 +93,6 @@ func TestCommandsNameLoopbackAddressOfRemoteMember(t *testing.T) {
 				})
 			})
 		}
-	}
-}
-
-// A node that is bound to a loopback address stays unreachable whatever it advertises, so the
-// advice has to begin with BindAddr, however doctor has noticed the address.
-func TestDoctorAdvisesBindAddrForLoopbackAddress(t *testing.T) {
-	refused := &memberlist.UnreachableError{Err: syscall.ECONNREFUSED}
-	for name, x := range map[string]checkedNode{
-		"nothing listens at the address":    {noAck: true, err: refused},
-		"another node responds there":       {noAck: true, replaced: true, isShadowed: true},
-		"it responds, but only locally":     {},
-		"it responds at a routable address": {noAck: true, err: refused, actualAddr: "192.0.2.2:7946"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			x.nodeInfo = nodeInfo{Name: "x", Addr: "127.0.0.1:7946"}
-			x.node.Name = x.Name
-			x.node.State = memberlist.StateDead
-			x.mayBeElsewhere = true
-			a := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "192.0.2.1:7946"}}
-			a.list = newNodeIndex().addList([]memberlist.NodeState{x.node})
-
-			f, ok := x.unreachable([]*checkedNode{a, &x})
-			require.True(t, ok)
-			require.Contains(t, f.Advice, "Set Config.BindAddr on x to an address that the other members can reach. "+
-				"If Config.AdvertiseAddr is set, correct it too.")
-		})
 	}
 }
 

@@ -48,7 +48,8 @@ func (c *command) members(ctx context.Context, args []string) (int, error) {
 	claimants := claimantsOf(nodes, list)
 	if c.json {
 		return status, text.WriteJSON(c.out, membersOutput{
-			Addr: list.Addr, Claimants: claimants, Nodes: nodes, UserStateBytes: list.UserStateLen, Version: text.JSONVersion,
+			Addr: list.Addr, Claimants: claimants, Nodes: nodes,
+			UserStateBytes: list.UserStateLen, Version: text.JSONVersion,
 		})
 	}
 	return status, c.printNodes(nodes, claimants)
@@ -66,7 +67,8 @@ type nodeInfo struct {
 
 func newNodeInfo(n *memberlist.NodeState) nodeInfo {
 	return nodeInfo{
-		Name: n.Name, Addr: n.Address(), State: n.State.String(), Incarnation: n.Incarnation, Protocol: n.PCur, Meta: n.Meta,
+		Name: n.Name, Addr: n.Address(), State: n.State.String(),
+		Incarnation: n.Incarnation, Protocol: n.PCur, Meta: n.Meta,
 	}
 }
 
@@ -101,7 +103,8 @@ type filterValues struct{ state, name string }
 
 func (c *command) filterFlags() *filterValues {
 	v := new(filterValues)
-	c.flags.StringVar(&v.state, "state", "", "show only nodes in these comma-separated `states`: alive, suspect, dead, left")
+	c.flags.StringVar(&v.state, "state", "",
+		"show only nodes in these comma-separated `states`: alive, suspect, dead, left")
 	c.flags.StringVar(&v.name, "name", "", "show only nodes whose name matches this `regexp`")
 	return v
 }
@@ -153,7 +156,8 @@ func (c *command) printNodes(nodes []nodeInfo, claimants []claimantInfo) error {
 	}
 	fmt.Fprintln(c.out)
 	for _, other := range claimants {
-		fmt.Fprintf(c.out, "A second process has recently used the name %s, at %s.\n", text.Printable(other.Name), other.Addr)
+		fmt.Fprintf(c.out, "A second process has recently used the name %s, at %s.\n",
+			text.Printable(other.Name), other.Addr)
 	}
 	fmt.Fprintln(c.out, "To find out whether such a process is still running, run doctor.")
 	return nil

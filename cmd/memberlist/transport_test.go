@@ -100,7 +100,7 @@ type framedCluster struct {
 }
 
 func newFramedCluster(n *testNetwork, a application) *framedCluster {
-	ca, cert, key := testcert.WriteValidFor(n.t, 2*certExpiryWarning)
+	ca, cert, key := testcert.WriteValidFor(n.t, 28*24*time.Hour)
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(n.t, err)
 	// The default key exchange, which includes ML-KEM, takes more CPU time.

@@ -36,7 +36,8 @@ func ForFailedStream(f Failure) string {
 	case f.AcceptsConnections(), f.Options.PacketsUseTCP():
 		return CheckLog
 	case client.IsRefused(f.Err):
-		return "Check its host's firewall for a rule that rejects TCP. If its port is forwarded, forward TCP as well as UDP."
+		return "Check its host's firewall for a rule that rejects TCP. " +
+			"If its port is forwarded, forward TCP as well as UDP."
 	}
 	return text.Sentences(BlockedPort("TCP"), ForDelay(f.Err))
 }

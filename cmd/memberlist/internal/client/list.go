@@ -38,7 +38,8 @@ func newList(found *memberlist.PeekResult) *List {
 			member = n
 			list.Nodes = append(list.Nodes, *n)
 		case n.Address() != member.Address():
-			list.Claimants = append(list.Claimants, Claimant{Name: n.Name, Addr: n.Address(), MemberAddr: member.Address()})
+			claimant := Claimant{Name: n.Name, Addr: n.Address(), MemberAddr: member.Address()}
+			list.Claimants = append(list.Claimants, claimant)
 		}
 	}
 	return list

@@ -70,7 +70,8 @@ func (c *Client) withTransport(o memberlist.PeekOptions) (memberlist.PeekOptions
 		return o, fmt.Errorf("-transport %s does not use encryption keys: "+
 			"remove -key and -key-file, and unset MEMBERLIST_KEY", transport)
 	case transport == TransportAlertmanager && o.TLS == nil:
-		return o, errors.New("-transport alertmanager requires -tls-ca; for an Alertmanager without TLS, omit -transport")
+		return o, errors.New("-transport alertmanager requires -tls-ca; for an Alertmanager without TLS, " +
+			"omit -transport")
 	}
 	d := &streamDialer{
 		transport: transport, dialTCP: o.Dial, tls: o.TLS, hasLabel: o.Label != "", checkedAddrs: &c.checkedAddrs,

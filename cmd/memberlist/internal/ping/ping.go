@@ -108,7 +108,8 @@ func (a *attempt) explainNoAck(ctx context.Context) string {
 	if !list.HasNodeAt(a.addr()) {
 		tunnelNote = "That is usual through a tunnel or a forwarded port, which may carry only TCP."
 	}
-	return text.Sentences("The node responds over TCP but not over UDP.", tunnelNote, advice.BlockedPort("UDP"), advice.Retry)
+	return text.Sentences("The node responds over TCP but not over UDP.", tunnelNote,
+		advice.BlockedPort("UDP"), advice.Retry)
 }
 
 // explainNoAckOverTLS describes a TLS node that returns its member list, but did not ack a ping.

@@ -1,4 +1,4 @@
-package main
+package doctor
 
 // This file compares the sizes of the members' user states, to find replicas that have diverged.
 
@@ -31,7 +31,7 @@ func findSmallStates(nodes []*checkedNode) []finding {
 	var names []string
 	for _, p := range replicas {
 		if largest.stateLen-p.stateLen >= max(largest.stateLen/4, minStateShortfall) {
-			names = append(names, p.Name)
+			names = append(names, p.name)
 		}
 	}
 	if len(names) == 0 {
@@ -41,7 +41,7 @@ func findSmallStates(nodes []*checkedNode) []finding {
 		Kind:  findingState,
 		Nodes: names,
 		Text: fmt.Sprintf("%s may be missing data: the user state has %d bytes on %s, but only %d on %s.",
-			text.JoinNames(names), largest.stateLen, largest.Name, smallest.stateLen, smallest.Name),
+			text.JoinNames(names), largest.stateLen, largest.name, smallest.stateLen, smallest.name),
 		Advice: "If all nodes should hold the same data and the difference persists, read their logs. " +
 			"With lwwmap, check that they have the same MaxBytes and can decode each other's values.",
 	}}

@@ -1,32 +1,30 @@
-package main
+package doctor
 
-// This file handles host names that have several addresses, such as that of a headless Service.
+// This file handles given host names that have several addresses, such as that of a headless
+// Service.
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 
-	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
-	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
 // resolveGiven sets the IP addresses of an address from the command line, whose request has ended
 // with list or with p.err.
-func (c *command) resolveGiven(ctx context.Context, p *checkedNode, list *client.List) {
-	_, p.Addr, _ = client.ParseTarget(p.Name)
-	reached := c.client.ReachedAddr(p.Addr)
-	p.hostAddrs, _ = c.client.LookupAddrs(ctx, p.Addr)
+func (e *examiner) resolveGiven(ctx context.Context, p *checkedNode, list *client.List) {
+	_, p.addr, _ = client.ParseTarget(p.name)
+	reached := e.client.ReachedAddr(p.addr)
+	p.hostAddrs, _ = e.client.LookupAddrs(ctx, p.addr)
 	p.chooseAddr(reached, list)
 }
 
-// chooseAddr sets p.Addr to the one of p.hostAddrs that the request went to, so that the other
+// chooseAddr sets p.addr to the one of p.hostAddrs that the request went to, so that the other
 // checks judge the same node. However, a member that has an address of each family is known by
 // only one of them, so the other family counts only if the list has a node there.
 func (p *checkedNode) chooseAddr(reached string, list *client.List) {
@@ -34,11 +32,11 @@ func (p *checkedNode) chooseAddr(reached string, list *client.List) {
 	if failed := (*net.OpError)(nil); errors.As(p.err, &failed) && failed.Addr != nil {
 		used = failed.Addr.String()
 	}
-	isListed := list != nil && slices.ContainsFunc(list.Nodes, func(n memberlist.NodeState) bool { return n.Address() == used })
+	isListed := list != nil && list.HasNodeAt(used)
 	for i, at := range p.hostAddrs {
 		isKnownFamily := isListed || isSameFamily(at, p.hostAddrs[0])
 		if i == 0 || (at.String() == used && isKnownFamily) {
-			p.Addr = at.String()
+			p.addr = at.String()
 		}
 	}
 }
@@ -50,8 +48,8 @@ func isSameFamily(a, b netip.AddrPort) bool { return a.Addr().Is4() == b.Addr().
 func (r *passResult) accountsFor(at netip.AddrPort) bool {
 	addr := at.String()
 	return hasLiveMemberAt(addr, r.seeds) ||
-		slices.ContainsFunc(r.nodes, func(p *checkedNode) bool { return p.Addr == addr }) ||
-		slices.ContainsFunc(r.seeds, func(p *checkedNode) bool { return p.Addr == addr && len(p.hostAddrs) <= 1 })
+		slices.ContainsFunc(r.nodes, func(p *checkedNode) bool { return p.addr == addr }) ||
+		slices.ContainsFunc(r.seeds, func(p *checkedNode) bool { return p.addr == addr && len(p.hostAddrs) <= 1 })
 }
 
 // findOutsiders returns the addresses of a given host name that the pass does not account for, in
@@ -61,7 +59,7 @@ func (r *passResult) findOutsiders(given *checkedNode) (outsiders []string) {
 	first := slices.IndexFunc(given.hostAddrs, func(at netip.AddrPort) bool {
 		return r.numMembers == 0 || hasLiveMemberAt(at.String(), r.seeds)
 	})
-	if name, _ := client.SplitName(given.Name); first < 0 || name != "" { // a node name stands for one node
+	if name, _ := client.SplitName(given.name); first < 0 || name != "" { // a node name stands for one node
 		return nil
 	}
 	for _, at := range given.hostAddrs {
@@ -76,7 +74,7 @@ func (r *passResult) findOutsiders(given *checkedNode) (outsiders []string) {
 // The live members among the names' addresses are left to the sample.
 func (r *passResult) addrsToAdd() (addrs []string) {
 	for _, p := range r.given {
-		if strings.HasPrefix(strings.ToLower(strings.TrimSpace(p.Name)), "dns+") {
+		if strings.HasPrefix(strings.ToLower(strings.TrimSpace(p.name)), "dns+") {
 			outsiders := r.findOutsiders(p)
 			addrs = append(addrs, outsiders[:min(len(outsiders), client.MaxNodesPerName)]...)
 		}
@@ -84,37 +82,25 @@ func (r *passResult) addrsToAdd() (addrs []string) {
 	return slices.Compact(slices.Sorted(slices.Values(addrs)))
 }
 
-// findSRVOutsiders returns up to maxNodesPerName of the surplus targets from parseAddrs for which the
+// findSRVOutsiders returns up to client.MaxNodesPerName of the surplus targets for which the
 // pass does not account at any address.
-func (c *command) findSRVOutsiders(ctx context.Context, pass *passResult, surplus []string) (outsiders []string) {
-	resolved := make([][]netip.AddrPort, len(surplus))
+func (e *examiner) findSRVOutsiders(ctx context.Context, pass *passResult) (outsiders []string) {
+	resolved := make([][]netip.AddrPort, len(e.Surplus))
 	slots := make(chan struct{}, client.MaxNodesPerName)
 	var lookups sync.WaitGroup
-	for i, target := range surplus {
+	for i, target := range e.Surplus {
 		slots <- struct{}{}
 		lookups.Go(func() {
 			defer func() { <-slots }()
 			_, addr, _ := client.ParseTarget(target)
-			resolved[i], _ = c.client.LookupAddrs(ctx, addr) // the second pass reports an error
+			resolved[i], _ = e.client.LookupAddrs(ctx, addr) // the second pass reports an error
 		})
 	}
 	lookups.Wait()
-	for i, target := range surplus {
+	for i, target := range e.Surplus {
 		if len(outsiders) < client.MaxNodesPerName && !slices.ContainsFunc(resolved[i], pass.accountsFor) {
 			outsiders = append(outsiders, target)
 		}
 	}
 	return outsiders
-}
-
-// outsidersNote returns a note about the first given host name that has outsiders, or "" if there
-// is none.
-func outsidersNote(pass *passResult) string {
-	for _, p := range pass.given {
-		if outsiders := pass.findOutsiders(p); len(outsiders) > 0 {
-			return fmt.Sprintf(text.Inflect("%s also has the {address|addresses} %s, where no live member is listed. "+
-				"If a node should run there, add {that address|those addresses} to this command.", outsiders), p.Name, text.JoinNames(outsiders))
-		}
-	}
-	return ""
 }

@@ -1,14 +1,16 @@
-package main
+package doctor
 
-// This file builds the journals that the tests pass to the diagnosis.
+// This file builds the member lists and journals that the tests pass to the diagnosis.
 
 import (
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/history"
 )
 
@@ -80,4 +82,26 @@ func (s scenario) history() *history.History {
 		journals.Responses = append(journals.Responses, history.Response{Member: member, Journal: s[name]})
 	}
 	return history.Index(journals)
+}
+
+// listed returns a member list entry for a node at a port of 10.0.0.1.
+func listed(name string, port uint16, state memberlist.NodeStateType) memberlist.NodeState {
+	return memberlist.NodeState{Node: memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, 1), Port: port}, State: state}
+}
+
+// namesLoss matches a text that names packet loss as a cause.
+const namesLoss = `(?i)packet loss`
+
+// blamesOtherCause matches a text that takes one cause of a missing response for granted.
+const blamesOtherCause = `(?i)restart it|open its port|different name|not named|Two nodes`
+
+// The ways in which the nodes of a test are reached.
+var (
+	plain   = access{}
+	overTLS = access{options: client.Options{TLS: client.TLSOptions{CAFile: "ca.pem"}}}
+)
+
+// diagnosisOf returns the diagnosis for a pass that has just checked the nodes.
+func diagnosisOf(nodes []*checkedNode, how access) *diagnosis {
+	return newDiagnosis(&passResult{access: how, nodes: nodes}, time.Now())
 }

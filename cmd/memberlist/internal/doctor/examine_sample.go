@@ -1,9 +1,10 @@
-package main
+package doctor
 
 // This file chooses the nodes that doctor examines in a large cluster.
 
 import (
 	"cmp"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/memberlist/memberlist"
@@ -16,56 +17,57 @@ const (
 	priorityGiven    samplePriority = iota // its address is on the command line
 	priorityDead                           // a seed lists it as dead
 	prioritySuspect                        // a seed lists it as suspect
-	priorityReplaced                       // it is dead, but a live member has its address, so it is rarely a finding
+	priorityReplaced                       // it is dead, but a live member has its address: rarely a finding
 	priorityAlive
 )
 
 // chooseSample returns size of the nodes, by priority and otherwise at random, or all if size is 0.
-// isGiven holds the addresses from the command line, and seeds those that returned a list.
 //
 // The sample grows to hold every given address. Those addresses take only one of its slots away
 // from the members that are not alive, and never the last slot, so that giving more addresses
 // cannot hide a dead member.
-func (c *command) chooseSample(nodes, seeds []*checkedNode, isGiven map[string]bool, size int) []*checkedNode {
+func (r *passResult) chooseSample(size int, random *rand.Rand) []*checkedNode {
+	nodes := slices.Clone(r.nodes)
 	if size <= 0 || len(nodes) <= size {
 		return nodes
 	}
+	isGiven := r.givenAddrs()
 	isTaken := make(map[string]bool) // by address
 	for _, p := range nodes {
 		if p.node.State == memberlist.StateAlive {
-			isTaken[p.Addr] = true
+			isTaken[p.addr] = true
 		}
 	}
 	priorities := make(map[*checkedNode]samplePriority)
-	numGiven, numFailed := 0, 0
+	counts := make(map[samplePriority]int)
 	for _, p := range nodes {
 		priority := priorityAlive
 		switch {
-		case isGiven[p.Addr]:
+		case isGiven[p.addr]:
 			priority = priorityGiven
-		case p.node.State == memberlist.StateDead && isTaken[p.Addr]:
+		case p.node.State == memberlist.StateDead && isTaken[p.addr]:
 			priority = priorityReplaced
-		case p.isListedAs(memberlist.StateDead, seeds):
+		case p.isListedAs(memberlist.StateDead, r.seeds):
 			priority = priorityDead
-		case p.isListedAs(memberlist.StateSuspect, seeds):
+		case p.isListedAs(memberlist.StateSuspect, r.seeds):
 			priority = prioritySuspect
 		}
 		priorities[p] = priority
-		numGiven += btoi(priority == priorityGiven)
-		numFailed += btoi(priority == priorityDead || priority == prioritySuspect)
+		counts[priority]++
 	}
-	c.random.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	random.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	slices.SortStableFunc(nodes, func(a, b *checkedNode) int { return cmp.Compare(priorities[a], priorities[b]) })
 	slotsForFailed := max(size-1, 1)
-	size = max(size, numGiven+min(numFailed, slotsForFailed))
+	numFailed := counts[priorityDead] + counts[prioritySuspect]
+	size = max(size, counts[priorityGiven]+min(numFailed, slotsForFailed))
 	return withAddressSharers(nodes[:size], nodes[size:])
 }
 
 // isListedAs reports whether any of the seeds lists the member in the given state, at its address.
 func (p *checkedNode) isListedAs(state memberlist.NodeStateType, seeds []*checkedNode) bool {
 	return slices.ContainsFunc(seeds, func(seed *checkedNode) bool {
-		listedState, addr, _ := seed.list.get(p.Name)
-		return listedState == state && addr == p.Addr
+		listedState, addr, _ := seed.list.get(p.name)
+		return listedState == state && addr == p.addr
 	})
 }
 
@@ -74,7 +76,7 @@ func (p *checkedNode) isListedAs(state memberlist.NodeStateType, seeds []*checke
 func withAddressSharers(sampled, others []*checkedNode) []*checkedNode {
 	isSampled := make(map[string]bool) // by address
 	for _, p := range sampled {
-		isSampled[p.Addr] = true
+		isSampled[p.addr] = true
 	}
-	return slices.Concat(sampled, slices.DeleteFunc(others, func(p *checkedNode) bool { return !isSampled[p.Addr] }))
+	return slices.Concat(sampled, slices.DeleteFunc(others, func(p *checkedNode) bool { return !isSampled[p.addr] }))
 }

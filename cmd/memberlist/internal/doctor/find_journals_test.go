@@ -1,11 +1,13 @@
-package main
+package doctor
 
-// This file tests that doctor's other findings neither hide nor repeat those from the journals.
+// This file tests the findings from the journals, which the other findings must neither hide nor
+// repeat.
 
 import (
 	"crypto/x509"
-	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
@@ -23,33 +25,6 @@ func subjectsOf(findings []finding) (subjects []string) {
 	return subjects
 }
 
-func TestDoctorReadsJournalsDespiteDeadMember(t *testing.T) {
-	for _, reconnects := range []bool{true, false} {
-		inVirtualTime(t, func(t *testing.T, n *testNetwork) {
-			configure := func(cfg *memberlist.Config) {
-				cfg.PushPullNodes = 3
-				endpointOf(cfg).blocksOutboundTCP = cfg.Name == "x"
-				if !reconnects {
-					withoutReconnecting(cfg)
-				}
-			}
-			nodes := n.startCluster([]string{"x", "a", "b", "c"}, configure)
-			addr, dead := nodes[1].LocalNode().Address(), nodes[3].LocalNode().Address()
-			require.NoError(t, nodes[3].Shutdown())
-			time.Sleep(3 * time.Minute)
-			stranger := n.startNode("stranger", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") })
-			_, err := stranger.Join([]string{addr})
-			require.Error(t, err)
-			require.Equal(t, []string{"keys", "silent", "tcp"}, sortedKeys(n.runDoctor(addr, dead)))
-
-			var report struct{ Findings []finding }
-			out, _, _ := n.runCLI("doctor", "-json", addr, dead, stranger.LocalNode().Address())
-			require.NoError(t, json.Unmarshal([]byte(out), &report))
-			require.Len(t, report.Findings, 3, out)
-		})
-	}
-}
-
 // checksByName holds the results of doctor's direct checks.
 type checksByName map[string]*checkedNode
 
@@ -58,15 +33,15 @@ type checksByName map[string]*checkedNode
 // to 10.0.0.4.
 func diagnoseScenario(setUp func(scenario, checksByName)) []finding {
 	s, m, pass := newScenario("a", "b", "c", "x"), make(checksByName), new(passResult)
-	for i, name := range sortedKeys(s) {
+	for i, name := range slices.Sorted(maps.Keys(s)) {
 		m[name] = &checkedNode{
-			nodeInfo: nodeInfo{Name: name, Addr: fmt.Sprintf("10.0.0.%d:7946", i+1)},
-			node:     listed(name, 7946, memberlist.StateAlive),
+			name: name, addr: fmt.Sprintf("10.0.0.%d:7946", i+1),
+			node: listed(name, 7946, memberlist.StateAlive),
 		}
 		pass.nodes = append(pass.nodes, m[name])
 	}
 	setUp(s, m)
-	return checkJournals(s.history(), diagnose(pass.nodes), pass)
+	return newDiagnosis(pass, time.Now()).findWithJournals(s.history())
 }
 
 // rejectHost records that a member has just rejected a connection from host.
@@ -191,4 +166,78 @@ func TestDoctorReportsOngoingRejectionWithItsSummary(t *testing.T) {
 	findings := diagnoseScenario(func(s scenario, _ checksByName) { s.rejects("a", "a", "x", queryTime-30) })
 	require.Len(t, findings, 1)
 	require.Equal(t, "The certificate of x was rejected by a, most recently 0s ago.", findings[0].Text)
+}
+
+func TestDoctorIgnoresOldRejections(t *testing.T) {
+	for age, want := range map[time.Duration]int{time.Minute: 1, 3 * time.Minute: 0} {
+		s := newScenario("a")
+		s.observe("a", queryTime-age.Seconds(), 0, memberlist.ReasonKeyMismatch, "a", "10.0.0.9")
+		require.Len(t, findRejectedHosts(s.history(), nil, nil), want)
+	}
+}
+
+// Journal entries count only if they are recent, involve several peers, and concern the current
+// process.
+func TestDoctorReadsJournals(t *testing.T) {
+	const now = 3600
+	blocked := func(reason memberlist.ChangeReason, last float64, started time.Duration, by ...string) []finding {
+		s := newScenario("a", "b", "c", "x")
+		s["x"].Started = at(now).Add(started)
+		for i := range 10 {
+			s.observe(by[i%len(by)], last-float64(9-i), 0, reason, "x", "")
+		}
+		return findBlockedPorts(s.history(), nil)
+	}
+	for kind, reason := range map[string]memberlist.ChangeReason{"udp": memberlist.ReasonOnlyStreams, "tcp": memberlist.ReasonNoStream} {
+		got := blocked(reason, now-3, -time.Hour, "a", "b")
+		require.Len(t, got, 1)
+		require.Equal(t, kind, got[0].Kind)
+		require.Equal(t, []string{"x"}, got[0].Nodes)
+		require.Contains(t, got[0].Text, "most recently 3s ago")
+		require.Regexp(t, namesLoss, got[0].Advice)
+		require.Empty(t, blocked(reason, now-130, -time.Hour, "a", "b"), "the fault is over")
+		require.Empty(t, blocked(reason, now-3, -time.Second, "a", "b"), "the process has restarted since")
+		require.Empty(t, blocked(reason, now-3, -time.Hour, "a"), "with one peer, either end may be at fault")
+	}
+}
+
+// A journal merges repeated failures into one entry, of which a stall explains only a part.
+func TestDoctorFindsLastingTCPBlockDespiteStall(t *testing.T) {
+	for _, ago := range []float64{290, 150, 5} {
+		for _, lasted := range []float64{2.5, 15} {
+			s := newScenario("a", "b", "x")
+			for _, peer := range []string{"a", "b"} {
+				s.add("x", peer, memberlist.Note{
+					Change: memberlist.Change{Reason: memberlist.ReasonNoStream},
+					Since:  at(queryTime - 300), Time: at(queryTime - 10), Times: 10,
+				})
+			}
+			end := queryTime - ago
+			s.observe("x", end, lasted, memberlist.ReasonPaused, "x", "")
+			if lasted > 7 {
+				s.dies("x", end-lasted+7, end, "a", "b")
+			}
+			got := findBlockedPorts(s.history(), nil)
+			require.Len(t, got, 1, "a stall of %v s, %v s ago", lasted, ago)
+			require.Contains(t, got[0].Text, "x could not reach a and b over TCP, most recently 10s ago")
+		}
+	}
+}
+
+func TestCertificateOfJoiningNodeIsReportedByHost(t *testing.T) {
+	s := newScenario("a")
+	s.observe("a", queryTime-5, 0, memberlist.ReasonCertificateMismatch, "a", "10.0.0.9")
+	got := findRejectedHosts(s.history(), nil, nil)
+	require.Len(t, got, 1)
+	require.Equal(t, "certificate", got[0].Kind)
+	require.Equal(t, []string{"10.0.0.9"}, got[0].Nodes)
+}
+
+func TestDoctorStopsReportingLostMemberAfterOneDay(t *testing.T) {
+	for age, want := range map[time.Duration]int{23 * time.Hour: 1, 25 * time.Hour: 0} {
+		s := newScenario("a")
+		s["a"].Started = at(queryTime - 48*3600)
+		s.dies("b", queryTime-age.Seconds(), 0, "a")
+		require.Len(t, droppedMembers(s.history(), new(passResult)), want)
+	}
 }

@@ -1,11 +1,9 @@
-package main
+package doctor
 
-// This file stores the member lists of many nodes compactly, for the doctor command.
+// This file stores the member lists of many nodes compactly.
 
 import (
 	"iter"
-	"maps"
-	"slices"
 	"sync"
 
 	"github.com/memberlist/memberlist"
@@ -29,17 +27,21 @@ type nodeList struct {
 	moved  map[int]string // by node number: addresses that differ from the index
 }
 
-// addList indexes the nodes of a memberList, and returns them as a list.
+// addList indexes the nodes of a client.List, and returns them as a list.
 func (r *nodeIndex) addList(nodes []memberlist.NodeState) *nodeList {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l := &nodeList{nodeIndex: r, states: make([]byte, len(r.names), len(r.names)+len(nodes)), moved: make(map[int]string)}
+	l := &nodeList{
+		nodeIndex: r, states: make([]byte, len(r.names), len(r.names)+len(nodes)), moved: make(map[int]string),
+	}
 	for i := range nodes {
 		n := &nodes[i]
 		number, known := r.numbers[n.Name]
 		if !known {
 			number = len(r.names)
-			r.numbers[n.Name], r.names, r.addrs = number, append(r.names, n.Name), append(r.addrs, n.Address())
+			r.numbers[n.Name] = number
+			r.names = append(r.names, n.Name)
+			r.addrs = append(r.addrs, n.Address())
 		}
 		for number >= len(l.states) {
 			l.states = append(l.states, 0)
@@ -86,14 +88,4 @@ func (l *nodeList) all() iter.Seq2[string, memberlist.NodeStateType] {
 			}
 		}
 	}
-}
-
-// sortedKeys returns the keys of a map in order.
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
-
-func btoi(is bool) int {
-	if is {
-		return 1
-	}
-	return 0
 }
