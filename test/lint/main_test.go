@@ -1,4 +1,5 @@
-// Package lint checks the architecture of the root package and the consistency of the documents.
+// Package lint checks the architecture of the library and the tool, and the consistency of the
+// documents.
 package lint
 
 // This file parses and type-checks the sources for the other files.
