@@ -95,3 +95,17 @@ func TestWhyThroughTunnelAtLoopbackAddressOfMember(t *testing.T) {
 		require.NotContains(t, out, "did not respond")
 	})
 }
+
+// The response of a second member at a loopback address shows that the command runs on their host.
+func TestWhyDoesNotTakeLoopbackMembersForTunnel(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		remote := n.startRoutableCluster("r")
+		x := n.startNode("x")
+		join(t, x, remote)
+		join(t, n.startNode("y"), x)
+		time.Sleep(time.Minute)
+		require.NoError(t, remote.Shutdown())
+		out, _, _ := n.runCLI("why", addrOf(x))
+		require.Contains(t, out, "r refused the connection, although it is listed as alive.")
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"time"
 
@@ -17,15 +18,23 @@ import (
 
 // isOutsideNetwork reports whether the list came from an address that no node advertises, and no
 // member has responded at the address that it does advertise. If a live member is on another host,
-// local addresses do not count, because a forwarded port may be what responds there.
+// the given local port does not count as advertised, because it may be forwarded to that host.
 func (c *collector) isOutsideNetwork(listed *listing) bool {
-	counts := func(addr string) bool { return !listed.hasLiveRemote || !client.IsLocalAddr(addr) }
-	hasResponded := func(o *observer) bool {
-		return counts(o.addr) && (o.result == queryOK || o.handshake != client.HandshakeNoFault)
-	}
 	given := c.client.ReachedAddr(listed.Addr)
-	isGivenAdvertised := counts(given) && listed.HasNodeAt(given)
+	mayBeForwarded := func(addr string) bool { return listed.hasLiveRemote && isSameLocalPort(addr, given) }
+	hasResponded := func(o *observer) bool {
+		return !mayBeForwarded(o.addr) && (o.result == queryOK || o.handshake != client.HandshakeNoFault)
+	}
+	isGivenAdvertised := !mayBeForwarded(given) && listed.HasNodeAt(given)
 	return c.numMembers > 0 && !isGivenAdvertised && !slices.ContainsFunc(c.observers, hasResponded)
+}
+
+// isSameLocalPort reports whether two addresses are local and have the same port. A forwarder can
+// listen on several local addresses, such as 127.0.0.1 and ::1.
+func isSameLocalPort(a, b string) bool {
+	_, portA, _ := net.SplitHostPort(a)
+	_, portB, _ := net.SplitHostPort(b)
+	return client.IsLocalAddr(a) && client.IsLocalAddr(b) && portA == portB
 }
 
 // queryWitness replaces the results of the survey with the journal of the node at target. It reads
