@@ -92,3 +92,30 @@ func TestToolKeepsIOInItsPlace(t *testing.T) {
 		}
 	}
 }
+
+// A kind without a wording would be reported as an empty sentence.
+func TestToolWordsEachCause(t *testing.T) {
+	const dir = toolDir + "/internal/history/"
+	wordings := readFile(dir + "wordings.go")
+	constants := regexp.MustCompile(`(?m)^\t((kind|variant)\w+) +\w+ = "[^"]`)
+	found := constants.FindAllStringSubmatch(readFile(dir+"kinds.go"), -1)
+	require.NotEmpty(t, found)
+	for _, m := range found {
+		if !regexp.MustCompile(m[2] + `: ` + m[1] + `[,}]`).MatchString(wordings) {
+			t.Errorf("wordings.go lacks an entry for %s", m[1])
+		}
+	}
+}
+
+func TestToolDocumentsEachKindOfIncident(t *testing.T) {
+	_, help, _ := strings.Cut(readFile(toolDir+"/manual.go"), "The kinds are ")
+	help, _, _ = strings.Cut(help, ".")
+	listed := regexp.MustCompile(`[\w-]+`).FindAllString(help, -1)
+	constants := regexp.MustCompile(`incidentKind = "([^"]+)"`)
+	found := constants.FindAllStringSubmatch(readFile(toolDir+"/internal/history/kinds.go"), -1)
+	require.NotEmpty(t, found)
+	for _, m := range found {
+		require.Contains(t, listed, m[1], "the help of why lacks a kind")
+		require.True(t, strings.Contains(readFile("docs/reference/cli.md"), "`"+m[1]+"`"), "cli.md lacks %s", m[1])
+	}
+}

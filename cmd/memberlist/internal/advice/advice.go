@@ -25,8 +25,8 @@ const (
 	// Exited is for a refused connection, which a firewall can cause as well as a closed port.
 	Exited = "Check whether it is running, because its host refuses connections and the process has probably exited. " +
 		"If it has, restart it. Otherwise a firewall rejects its port."
-	// Hung is for a connection that is accepted, but not served.
-	Hung = "Check whether the process is hung or stopped, because its host still accepts connections."
+	// hung is for a connection that is accepted, but not served.
+	hung = "Check whether the process is hung or stopped, because its host still accepts connections."
 	// Down is for a connection that is neither accepted nor refused.
 	Down = "Check whether its host is running, and then the firewalls and routes on the way to it."
 	// Tunnel names the other reason why a connection is accepted and then closed.

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strings"
-	"syscall"
 
 	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
@@ -29,7 +27,7 @@ func (f Failure) AcceptsConnections() bool { return f.HasConnected || !client.Is
 // ForFailedStream returns the advice for a node that acks pings, but did not return its member list.
 func ForFailedStream(f Failure) string {
 	switch {
-	case errors.Is(f.Err, syscall.EADDRNOTAVAIL):
+	case client.IsOutOfPorts(f.Err):
 		return "The error comes from this host, which may be out of local ports."
 	case f.AcceptsConnections() && errors.Is(f.Err, memberlist.ErrTimeout):
 		return text.Sentences(StalledStream, Retry)
@@ -63,9 +61,9 @@ func ForSilentAddress(f Failure) string {
 // although its node responds to neither pings nor streams.
 func ForUnservedConnection(options client.Options) string {
 	if options.PacketsUseTCP() {
-		return text.Sentences(Hung, StalledStream)
+		return text.Sentences(hung, StalledStream)
 	}
-	return Hung
+	return hung
 }
 
 // ForTimeout returns the first step after a request has timed out, and "" for any other error.
@@ -78,16 +76,15 @@ func ForTimeout(err error) string {
 	case client.IsUnreachable(err):
 		return Down
 	}
-	return Hung
+	return hung
 }
 
 // ForDelay returns a sentence that names packet loss and slowness if they can cause err, and
 // otherwise "". It follows the advice on other causes. A node closes a connection whose request has
 // not arrived within its TCPTimeout, just as it does for a wrong label.
 func ForDelay(err error) string {
-	nodeTimedOut := errors.As(err, new(*memberlist.RemoteError)) && strings.Contains(err.Error(), "timeout")
 	switch {
-	case nodeTimedOut:
+	case client.IsTimeoutAtNode(err):
 		return "The request reached the node too late, which packet loss or a slow host can cause."
 	case errors.Is(err, memberlist.ErrTimeout):
 		return Retry
@@ -109,12 +106,11 @@ func ForCertificateName(err error, options client.Options) string {
 // ForTransport returns a sentence that names -transport if a node with another transport would
 // cause err, and otherwise "".
 func ForTransport(err error, transport client.Transport) string {
-	isSilent := errors.Is(err, memberlist.ErrTimeout) && !client.IsUnreachable(err)
 	isCut := client.IsClosedByPeer(err) ||
 		errors.Is(err, memberlist.ErrLabelMismatch) || errors.Is(err, memberlist.ErrTLSMismatch)
 	isOtherProtocol := client.IsUnknownProtocol(err) || errors.Is(err, client.ErrNotCkit) || client.IsProtocolAlert(err)
 	switch {
-	case !isSilent && !isCut && !isOtherProtocol && !errors.Is(err, client.ErrNoCertificate):
+	case !client.IsUnserved(err) && !isCut && !isOtherProtocol && !errors.Is(err, client.ErrNoCertificate):
 		return ""
 	case transport != client.TransportStandard:
 		return fmt.Sprintf("Check that -transport %s, -label and the -tls flags match the node.", transport)

@@ -39,6 +39,14 @@ func IsUnreachable(err error) bool { return errors.As(err, new(*memberlist.Unrea
 // a response.
 func IsNoResponse(err error) bool { return errors.Is(err, memberlist.ErrTimeout) || IsUnreachable(err) }
 
+// IsUnserved reports whether a connection was established, but the request timed out.
+func IsUnserved(err error) bool { return errors.Is(err, memberlist.ErrTimeout) && !IsUnreachable(err) }
+
+// IsTimeoutAtNode reports whether the node gave up waiting for the request.
+func IsTimeoutAtNode(err error) bool {
+	return errors.As(err, new(*memberlist.RemoteError)) && strings.Contains(err.Error(), "timeout")
+}
+
 // IsDNSError reports whether a host name could not be resolved.
 func IsDNSError(err error) bool { return errors.As(err, new(*net.DNSError)) }
 
@@ -62,6 +70,9 @@ func IsClosedByPeer(err error) bool {
 func IsOutOfDescriptors(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || isWindowsError(err, windowsTooManyFiles)
 }
+
+// IsOutOfPorts reports whether this host lacked a local address for the connection.
+func IsOutOfPorts(err error) bool { return errors.Is(err, syscall.EADDRNOTAVAIL) }
 
 // IsUnknownProtocol reports whether the response came from another kind of server.
 func IsUnknownProtocol(err error) bool { return errors.As(err, new(*memberlist.UnknownProtocolError)) }
@@ -109,4 +120,14 @@ func HandshakeFaultOf(err error) HandshakeFault {
 		return HandshakeRejected
 	}
 	return HandshakeNoFault
+}
+
+// IsCredentialError reports whether a node responded, but a key or a certificate kept the client
+// from reading its name, as can happen during a rotation. A node that rejects the request for being
+// encrypted, or for being plaintext, does not count, because the members accept that request.
+func IsCredentialError(err error) bool {
+	if IsEncryptionMismatch(err) {
+		return !errors.As(err, new(*memberlist.RemoteError))
+	}
+	return errors.Is(err, memberlist.ErrDecrypt) || HandshakeFaultOf(err) != HandshakeNoFault
 }

@@ -7,7 +7,7 @@
 //     a second one. It then checks the claimants to members' names, and reads the journals. Only
 //     this file and the files named examine*.go use the network.
 //  2. [Diagnose] derives a [Report] from the observations, without I/O. diagnose.go lists the
-//     checks, each file named find*.go holds one kind, and notes.go adds what is not a fault.
+//     checks, each file named find*.go holds one topic, and notes.go adds what is not a fault.
 //  3. [Report.WriteText] or [Report.WriteJSON] writes that report.
 package doctor
 

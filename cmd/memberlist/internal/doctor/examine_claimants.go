@@ -1,18 +1,16 @@
 package doctor
 
-// This file finds out which claimants are running. It checks them after the last pass and outside
-// the sample, so that neither decides whether a duplicate is found.
+// This file checks the claimants. It does so after the last pass and outside the sample, so that
+// neither decides whether a duplicate is found.
 
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
 
-	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
@@ -43,28 +41,6 @@ func (s *claimantSet) take() []client.Claimant {
 	})
 	clear(s.pending)
 	return taken
-}
-
-// claimantStatus is what the check of a claimant has shown.
-type claimantStatus uint8
-
-const (
-	claimantUnknown   claimantStatus = iota // nothing shows whether it is running
-	claimantStopped                         // its port is closed, or something else responds there
-	claimantRunning                         // it responded under its name
-	claimantRejecting                       // a node runs there, but a key or a certificate was rejected
-)
-
-// checkedClaimant is the check of a claimant's address.
-type checkedClaimant struct {
-	*checkedNode
-	member *checkedNode // the check of the member that has its name
-	status claimantStatus
-}
-
-// isDuplicate reports whether the claimant counts as running.
-func (p *checkedClaimant) isDuplicate() bool {
-	return p.status == claimantRunning || p.status == claimantRejecting
 }
 
 // examineClaimants checks up to client.MaxClaimants claimants, and stores the results in pass. The
@@ -176,37 +152,4 @@ func (plan *claimantPlan) checksFor(batch []*checkedClaimant) (checks []*checked
 		}
 	}
 	return checks
-}
-
-// classify interprets the finished check of a claimant.
-func (p *checkedClaimant) classify(seeds []*checkedNode) claimantStatus {
-	state, addr, listed := p.list.get(p.name)
-	listsItself := listed && addr == p.addr && state == memberlist.StateAlive
-	isMemberItself := p.member.isRunning() && p.advertisedAddr() == p.member.advertisedAddr()
-	switch {
-	case (!p.noAck || listsItself) && !isMemberItself:
-		return claimantRunning
-	case p.mayBeElsewhere: // the response, or the lack of one, came from this host
-		return claimantUnknown
-	case p.err == nil, client.IsRefused(p.err), client.IsUnknownProtocol(p.err):
-		return claimantStopped
-	case client.IsWrongName(p.err):
-		// Nodes need not verify names, so the certificate alone does not rule out the claimant.
-		if hasLiveMemberAt(p.addr, seeds) {
-			return claimantStopped
-		}
-	case isCredentialError(p.err) && !hasLiveMemberAt(p.addr, seeds):
-		return claimantRejecting
-	}
-	return claimantUnknown
-}
-
-// isCredentialError reports whether a node responded, but a key or a certificate kept this command
-// from reading its name, as can happen during a rotation. A node that rejects the request for being
-// encrypted, or for being plaintext, does not count, because the members accept that request.
-func isCredentialError(err error) bool {
-	if client.IsEncryptionMismatch(err) {
-		return !errors.As(err, new(*memberlist.RemoteError))
-	}
-	return errors.Is(err, memberlist.ErrDecrypt) || client.HandshakeFaultOf(err) != client.HandshakeNoFault
 }

@@ -4,10 +4,7 @@ package doctor
 
 import (
 	"context"
-	"net/netip"
-	"slices"
 	"sync"
-	"time"
 
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/history"
@@ -40,54 +37,6 @@ func (e *examiner) fetchJournals(ctx context.Context, pass *passResult) history.
 	journals := history.Fetch(ctx, e.client, sample)
 	journals.Responses = append(rejected, journals.Responses...)
 	return journals
-}
-
-// lostWindow is how long doctor reports a member that has dropped off the lists. It is the default
-// ReconnectTimeout, for which nodes that reconnect keep listing a dead member.
-const lostWindow = 24 * time.Hour
-
-// droppedMember is a member that other members have declared dead, and no longer list. Nodes that
-// do not reconnect, as under Serf, drop a dead member after GossipToTheDeadTime.
-type droppedMember struct {
-	name     string
-	addr     netip.AddrPort // its last address; invalid if no journal has it
-	by       []string       // the members that have dropped it
-	age      time.Duration  // how long ago it was first declared dead
-	responds bool           // it acked a ping
-}
-
-// droppedMembers returns the members that were dropped within lostWindow. It omits a member that does
-// not respond but is still in some list, because the direct checks report that member. It also
-// omits a member whose address now belongs to another member.
-func droppedMembers(h *history.History, pass *passResult) (dropped []droppedMember) {
-	listers := slices.Concat(pass.nodes, pass.seeds)
-	isTaken := make(map[string]bool) // by address
-	for _, p := range pass.seeds {
-		for name := range p.list.all() {
-			_, addr, _ := p.list.get(name)
-			isTaken[addr] = true
-		}
-	}
-	for _, death := range h.UnresolvedDeaths(lostWindow) {
-		name := death.Name
-		m := droppedMember{name: name, age: death.Age}
-		m.addr, _ = netip.ParseAddrPort(death.Addr)
-		isListed := false
-		for _, p := range listers {
-			m.responds = m.responds || (p.node.Name == name && !p.noAck)
-			isMemberList := p.isMember() && p.list != nil
-			if _, _, listed := p.list.get(name); listed {
-				isListed = true
-			} else if isMemberList && slices.Contains(death.RecordedBy, p.node.Name) {
-				m.by = append(m.by, p.name)
-			}
-		}
-		isReplaced := isTaken[m.addr.String()]
-		if (!isListed && !isReplaced) || (m.responds && len(m.by) > 0) {
-			dropped = append(dropped, m)
-		}
-	}
-	return dropped
 }
 
 // pingDropped pings the dropped members at their last addresses, and records which of them respond.

@@ -3,17 +3,20 @@ package doctor
 // This file tests the decisions that steer the checks.
 
 import (
-	"cmp"
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
@@ -54,9 +57,48 @@ func TestFindOutsiders(t *testing.T) {
 	}
 }
 
+// connTo is a connection that reports a given remote address.
+type connTo struct {
+	net.Conn
+	remote string
+}
+
+func (c connTo) RemoteAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.remote))
+}
+
+// resolverOf returns a resolver, in memory, for which every name has the given IP addresses.
+func resolverOf(ips ...string) *net.Resolver {
+	respond := func(conn *dns.Conn) {
+		defer conn.Close()
+		query, err := conn.ReadMsg()
+		if err != nil {
+			return
+		}
+		response := new(dns.Msg).SetReply(query)
+		response.Authoritative = true
+		q := query.Question[0]
+		header := dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET}
+		for _, ip := range ips {
+			switch addr := netip.MustParseAddr(ip); {
+			case q.Qtype == dns.TypeA && addr.Is4():
+				response.Answer = append(response.Answer, &dns.A{Hdr: header, A: addr.AsSlice()})
+			case q.Qtype == dns.TypeAAAA && addr.Is6():
+				response.Answer = append(response.Answer, &dns.AAAA{Hdr: header, AAAA: addr.AsSlice()})
+			}
+		}
+		_ = conn.WriteMsg(response)
+	}
+	return &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		near, far := net.Pipe()
+		go respond(&dns.Conn{Conn: far})
+		return near, nil
+	}}
+}
+
 func TestDoctorJudgesAddressThatHostNameLedTo(t *testing.T) {
 	const first, second, other6 = "10.0.0.1:7946", "10.0.0.2:7946", "[fd00::2]:7946"
-	hostAddrs := []netip.AddrPort{netip.MustParseAddrPort(first), netip.MustParseAddrPort(second), netip.MustParseAddrPort(other6)}
+	resolver := resolverOf("fd00::2", "10.0.0.1", "10.0.0.2")
 	listsOther6 := &client.List{}
 	listsOther6.Nodes = []memberlist.NodeState{{Node: memberlist.Node{Addr: net.ParseIP("fd00::2"), Port: 7946}}}
 	for _, test := range []struct {
@@ -71,11 +113,17 @@ func TestDoctorJudgesAddressThatHostNameLedTo(t *testing.T) {
 		{reached: other6, list: listsOther6, want: other6},
 		{reached: other6, list: &client.List{}, want: "10.0.0."},
 	} {
-		p := &checkedNode{name: "kv.test.", hostAddrs: hostAddrs}
-		if test.failed != "" {
-			p.err = &memberlist.UnreachableError{Err: &net.OpError{Addr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(test.failed))}}
+		dial := func(context.Context, string) (net.Conn, error) {
+			if test.failed != "" {
+				return nil, &net.OpError{Addr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(test.failed)), Err: io.EOF}
+			}
+			conn, _ := net.Pipe()
+			return connTo{Conn: conn, remote: test.reached}, conn.Close()
 		}
-		p.chooseAddr(cmp.Or(test.reached, "kv.test.:7946"), test.list)
+		e := &examiner{client: client.New(client.Network{Dial: dial, Resolver: resolver}, client.Options{Timeout: time.Minute})}
+		p := &checkedNode{name: "kv.test."}
+		_, p.err = e.client.List(t.Context(), p.name)
+		e.resolveGiven(t.Context(), p, test.list)
 		require.Contains(t, p.addr, test.want, test)
 	}
 }

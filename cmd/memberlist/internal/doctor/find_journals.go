@@ -25,6 +25,13 @@ type knownFault struct {
 
 type knownFaults []knownFault
 
+// connectionFaultKinds lists the kinds of findings that are known faults. Such a finding hides its
+// node's failures in the journals, so a kind that can name a healthy node must not be listed.
+var connectionFaultKinds = []string{
+	findingAddress, findingCertificate, findingKeys, findingLabel, findingName,
+	findingPackets, findingReplaced, findingSilent, findingTCP, findingUDP,
+}
+
 // newKnownFaults returns the faults in the findings.
 func newKnownFaults(findings []finding, h *history.History, nodes []*checkedNode) (known knownFaults) {
 	isRejected := make(map[string]bool) // by name
@@ -32,8 +39,8 @@ func newKnownFaults(findings []finding, h *history.History, nodes []*checkedNode
 		isRejected[fault.Name] = true
 	}
 	for _, f := range findings {
-		if f.Kind == findingAccused || f.Kind == findingViews || f.Kind == findingVersion {
-			continue // these findings name healthy nodes too
+		if !slices.Contains(connectionFaultKinds, f.Kind) {
+			continue
 		}
 		for _, name := range f.Nodes {
 			addr := h.DroppedAddr(name)

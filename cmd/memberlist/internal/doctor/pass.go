@@ -64,7 +64,8 @@ func serfPool(nodes []*checkedNode) *serf.Pool {
 }
 
 // isOutsideNetwork reports whether no live member is reachable at its advertised address although
-// one of them returned its member list, as happens through a tunnel or a forwarded port.
+// one of them returned its member list, as happens through a tunnel or a forwarded port. Package
+// history decides the same from its queries alone, because why does not ping the members.
 func (a access) isOutsideNetwork(nodes []*checkedNode) bool {
 	// A forwarded port listens on this host, and a load balancer leads to several members. Both
 	// also carry the pings if they use TCP.

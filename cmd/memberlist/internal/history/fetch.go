@@ -4,7 +4,6 @@ package history
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -85,7 +84,7 @@ func fetchRound(ctx context.Context, c *client.Client, members []Member, handle 
 func fetchJournal(ctx context.Context, c *client.Client, m Member, timeout time.Duration) Response {
 	r := Response{Member: m}
 	r.Journal, r.Err = c.Journal(ctx, m.Name, m.Addr, timeout)
-	if errors.Is(r.Err, memberlist.ErrTimeout) && !client.IsUnreachable(r.Err) {
+	if client.IsUnserved(r.Err) {
 		r.isHung = c.AcceptsConnections(ctx, m.Addr)
 	}
 	return r

@@ -54,7 +54,8 @@ type observer struct {
 }
 
 // journalEntry is a member's change of state, or an observation such as a refused connection. Times
-// are relative to Survey.now.
+// are relative to Survey.now. memberlist.ChangeReason describes each reason. An entry about an
+// unusable key file or TLS file is not history: it exists only while that fault lasts.
 type journalEntry struct {
 	observer    *observer
 	about       string        // name of the member that the entry is about

@@ -67,10 +67,14 @@ type cause struct {
 	variant    causeVariant
 	from, to   time.Duration // the period of the fault; to is never if it has not ended
 	lasted     time.Duration // total duration of a stall or silence
-	peers      []string      // the other side of the fault, or the members that it accused
-	times      int           // occurrences of a link fault
 	formerAddr string        // the address from which the member moved
 	newAddr    string        // the address to which the member moved, or "" if that is unknown
+
+	// times is how often a repeated fault occurred, or 0. The timeline of a survived outage states it.
+	times int
+	// peers is the other side of the fault. If a member survived and times is 0, peers must instead be
+	// the members that it declared dead, because the timeline says so.
+	peers []string
 
 	// wasTakenOver is set if the outage ended when a running process took over the member's name.
 	wasTakenOver bool
