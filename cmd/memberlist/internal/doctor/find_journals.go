@@ -1,7 +1,7 @@
 package doctor
 
-// This file finds the problems that doctor cannot see by contacting each member, because they lie
-// between two nodes. The evidence comes from the members' journals.
+// This file finds problems that only the members' journals show: blocked ports between two members,
+// and files that no longer load. It also decides which other findings already explain such entries.
 
 import (
 	"fmt"
