@@ -82,7 +82,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "0939328d/status-fields", found)
+		requireReleased(t, "c1d6de20/status-fields", found)
 	})
 }
 
@@ -102,7 +102,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "0939328d/metrics", found)
+		requireReleased(t, "c1d6de20/metrics", found)
 	})
 }
 
@@ -121,7 +121,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "0939328d/log-lines", found)
+	requireReleased(t, "c1d6de20/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
