@@ -17,9 +17,10 @@ import (
 // name.
 func isUnreachable(err error) bool { return errors.As(err, new(*UnreachableError)) }
 
-// isTimeout reports whether err is a timeout from package net, package context or this package.
+// isTimeout reports whether err is a timeout from the operating system, package net, package
+// context or this package.
 func isTimeout(err error) bool {
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrTimeout) {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrTimeout) || isWindowsError(err, winTimedOut) {
 		return true
 	}
 	var timeout interface{ Timeout() bool }
@@ -37,7 +38,9 @@ const (
 	winConnReset        = 10054
 	winNoBufferSpace    = 10055
 	winShutdown         = 10058
+	winTimedOut         = 10060 // syscall.Errno.Timeout does not report this code
 	winConnRefused      = 10061
+	winHostDown         = 10064
 	winHostUnreach      = 10065
 )
 
@@ -54,8 +57,15 @@ func isConnRefused(err error) bool {
 // isPeerAbsent reports whether a dial error suggests that no process is listening at the address,
 // or that the host is down.
 func isPeerAbsent(err error) bool {
-	return isConnRefused(err) || isTimeout(err) ||
-		errors.Is(err, syscall.EHOSTUNREACH) || isWindowsError(err, winHostUnreach)
+	return isConnRefused(err) || isTimeout(err) || isHostDown(err)
+}
+
+// isHostDown reports whether the operating system has reported the peer's host as unreachable or
+// down. For an unresponsive host on the same subnet, Linux reports the former, and macOS and FreeBSD
+// the latter.
+func isHostDown(err error) bool {
+	return errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, errnoHostDown) ||
+		isWindowsError(err, winHostUnreach, winHostDown)
 }
 
 // isLocalLimit reports whether a dial failed because the local host lacks file descriptors, memory

@@ -202,8 +202,8 @@ func (g *dialGate) handleDialResult(to Address, peer *gatedPeer, dialedAt instan
 // passes reports whether packets may follow a dial that ended with err after the given time.
 //
 // A prompt failure shows that a packet would not block the transport either, and its cause may
-// affect only streams. That does not apply to a timeout or "host unreachable", which are prompt if
-// the dial has joined an earlier attempt.
+// affect only streams. That does not apply to a timeout, "host unreachable" or "host is down",
+// which are prompt if the dial has joined an earlier attempt.
 func (g *dialGate) passes(rule dialRule, elapsed time.Duration, err error) bool {
 	switch {
 	case err == nil:

@@ -358,6 +358,7 @@ func TestDialCheckPassesOnlyIfPacketsWouldNotBlock(t *testing.T) {
 	require.False(t, gate.passes(dialFirst, time.Second, os.ErrPermission))
 	require.False(t, gate.passes(dialFirst, 0, os.ErrDeadlineExceeded))
 	require.False(t, gate.passes(dialFirst, 0, syscall.EHOSTUNREACH))
+	require.False(t, gate.passes(dialFirst, 0, errnoHostDown))
 }
 
 // Behind NAT, a custom transport may receive only the acks that go to the source of a ping, so a
