@@ -4,7 +4,9 @@ package memberlist
 
 import (
 	"context"
+	"crypto"
 	"crypto/rand"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -674,16 +676,25 @@ func TestTLSFilesLoadSHA1RootInFIPS140OnlyMode(t *testing.T) {
 		return
 	}
 	ca := newTestCA(t)
-	ca.cert.SignatureAlgorithm = x509.ECDSAWithSHA1
-	der, err := x509.CreateCertificate(rand.Reader, ca.cert, ca.cert, ca.key.Public(), ca.key)
+	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	require.NoError(t, err)
-	caFile := filepath.Join(t.TempDir(), "ca.pem")
-	require.NoError(t, os.WriteFile(caFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
-
 	program, err := os.Executable()
 	require.NoError(t, err)
-	cmd := exec.Command(program, "-test.run=^"+t.Name()+"$")
-	cmd.Env = append(os.Environ(), "GODEBUG=fips140=only", "SHA1_ROOT_FILE="+caFile)
-	output, err := cmd.CombinedOutput()
-	require.NoError(t, err, string(output))
+	for algorithm, key := range map[x509.SignatureAlgorithm]crypto.Signer{
+		x509.SHA1WithRSA:   rsaKey,
+		x509.ECDSAWithSHA1: ca.key,
+	} {
+		root := *ca.cert
+		root.SignatureAlgorithm = algorithm
+		root.PublicKey = key.Public()
+		der, err := x509.CreateCertificate(rand.Reader, &root, &root, key.Public(), key)
+		require.NoError(t, err)
+		caFile := filepath.Join(t.TempDir(), "ca.pem")
+		require.NoError(t, os.WriteFile(caFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
+
+		cmd := exec.Command(program, "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), "GODEBUG=fips140=only", "SHA1_ROOT_FILE="+caFile)
+		output, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%v: %s", algorithm, output)
+	}
 }
