@@ -121,3 +121,35 @@ func TestNightlyServicesLintsAndTestsItsModule(t *testing.T) {
 	requireInOrder(t, output, "## services: FAILED",
 		"make lint MODULES=compare/services\n", "go test -C compare/services ./...\n")
 }
+
+// runShellsPart runs the part "shells" with stand-ins for the shells, and for a go test that reports
+// each subtest as passed unless its name ends with skipped.
+func runShellsPart(t *testing.T, skipped string) (output string, passed bool) {
+	t.Helper()
+	var results string
+	for _, test := range []string{"StatusQuotesNames", "QuotePrintableNames", "QuoteUnprintableNames", "Completion"} {
+		for _, shell := range []string{"bash", "zsh", "dash", "fish"} {
+			name := "Test" + test + "InEachShell/" + shell
+			result := "PASS"
+			if skipped != "" && strings.HasSuffix(name, skipped) {
+				result = "SKIP"
+			}
+			results += "    --- " + result + ": " + name + " (0.01s)\n"
+		}
+	}
+	dir := writeStandIns(t, map[string]string{"go": printing(results), "zsh": "", "fish": "", "dash": ""})
+	return runCommand(t, dir, "../nightly", "shells")
+}
+
+func TestNightlyShellsPassesOnlyIfEachShellHasRun(t *testing.T) {
+	parts, _ := nightly(t, "", "-list")
+	requireInOrder(t, parts, "\nshells\n")
+
+	if output, passed := runShellsPart(t, ""); !passed {
+		t.Errorf("the run failed:\n%s", output)
+	}
+	for _, skipped := range []string{"/fish", "/dash", "TestCompletionInEachShell/zsh"} {
+		output, _ := runShellsPart(t, skipped)
+		requireInOrder(t, output, "## shells: FAILED", skipped+" has not run")
+	}
+}

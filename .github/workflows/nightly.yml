@@ -41,8 +41,9 @@ jobs:
     timeout-minutes: 240 # twice the MINUTES of .ci/nightly
     env:
       PART: ${{ matrix.part }}
-      # These parts use network namespaces, except "modules", which needs apt-get to download promtool.
-      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "modules", "simulations", "386", "wine", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
+      # These parts use network namespaces, except "modules" and "shells", which need apt-get for
+      # promtool and the shells.
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "modules", "simulations", "386", "wine", "shells", "serf_suite", "stress", "kernel", "hosts", "cli"]'), matrix.part) }}
     steps:
       - uses: actions/checkout@v7
         with:
