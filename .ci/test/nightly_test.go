@@ -122,8 +122,8 @@ func TestNightlyServicesLintsAndTestsItsModule(t *testing.T) {
 		"make lint MODULES=compare/services\n", "go test -C compare/services ./...\n")
 }
 
-// runShellsPart runs the part "shells" with stand-ins for the shells, and for a go test that reports
-// each subtest as passed unless its name ends with skipped.
+// runShellsPart runs the part "shells" with stand-ins for the shells, and for a go test that
+// reports each subtest as passed unless its name ends with skipped.
 func runShellsPart(t *testing.T, skipped string) (output string, passed bool) {
 	t.Helper()
 	var results string

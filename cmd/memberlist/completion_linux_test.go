@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// typeIntoShell runs an interactive shell in dir, types the lines and then exit, and returns what the
-// terminal has shown. The test binary is in the shell's PATH as memberlist.
+// typeIntoShell runs an interactive shell in dir, types the lines and then exit, and returns what
+// the terminal has shown. The test binary is in the shell's PATH as memberlist.
 func typeIntoShell(t *testing.T, shell []string, dir string, lines ...string) string {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -54,9 +54,9 @@ func typeIntoShell(t *testing.T, shell []string, dir string, lines ...string) st
 	return string(shown)
 }
 
-// Tab completes commands, flags and transports, descends into a directory, and quotes a file's name.
-// A shell that is not installed is skipped even if MEMBERLIST_TEST_NO_SKIP is 1, but the nightly part
-// "shells" then fails.
+// Tab completes commands, flags and transports, descends into a directory, and quotes a file's
+// name. A shell that is not installed is skipped even if MEMBERLIST_TEST_NO_SKIP is 1, but the
+// nightly part "shells" then fails.
 func TestCompletionInEachShell(t *testing.T) {
 	t.Parallel()
 	for _, shell := range [][]string{{"bash", "--norc", "-i"}, {"zsh", "-f", "-i"}} {
@@ -71,7 +71,8 @@ func TestCompletionInEachShell(t *testing.T) {
 				require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
 			}
 			shown := typeIntoShell(t, shell, dir,
-				// Otherwise zsh asks a question if others can write to its directories, and saves a cache.
+				// Otherwise zsh asks a question if others can write to its directories, and saves a
+				// cache.
 				`compaudit() { :; }; compdump() { :; }`,
 				`eval "$(memberlist completion `+shell[0]+`)"`,
 				`record() { printf '<%s>' "$@" >>arguments; echo >>arguments; }`,
