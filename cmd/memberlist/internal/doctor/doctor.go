@@ -112,7 +112,7 @@ func (e *examiner) runPasses(ctx context.Context) (*Observations, error) {
 	}
 	outsiders := slices.Concat(pass.addrsToAdd(), e.findSRVOutsiders(ctx, pass))
 	hasProblem := listerOfDead != "" || pass.showsProblem(time.Now())
-	needsSecondPass := len(outsiders) > 0 || (pass.numMembers > 0 && hasProblem)
+	needsSecondPass := len(outsiders) > 0 || (len(pass.seeds) > 0 && hasProblem)
 	if !needsSecondPass {
 		return o, nil
 	}

@@ -33,7 +33,7 @@ func (e *examiner) runPass(ctx context.Context, targets []string, limit time.Dur
 	if err != nil {
 		return nil, err
 	}
-	if pass.numMembers == 0 { // these addresses do not get a second pass
+	if len(pass.seeds) == 0 { // these addresses do not get a second pass
 		limit = e.timeout
 	}
 	hasRoutable := slices.ContainsFunc(pass.nodes, func(p *checkedNode) bool { return p.isMember() && !p.isLocal() })
