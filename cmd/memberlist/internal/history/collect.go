@@ -41,6 +41,7 @@ func Collect(ctx context.Context, cl *client.Client, q Query) (*Survey, error) {
 		return nil, err
 	}
 	listed := newListing(list, client.OwnAddrs())
+	c.listed = *listed
 	sample, rest := c.chooseSample(listed, q)
 	c.queryAll(ctx, sample)
 	if c.isOutsideNetwork(listed) {
@@ -58,6 +59,7 @@ func Collect(ctx context.Context, cl *client.Client, q Query) (*Survey, error) {
 // listing is a member list, with what its addresses show.
 type listing struct {
 	*client.List
+	isMember      map[string]bool // the names of the nodes that have not left
 	isTaken       map[string]bool // the addresses of the members that are alive
 	hasRoutable   bool            // some member has a routable address
 	hasRemote     bool            // some member's routable address belongs to another host
@@ -66,9 +68,10 @@ type listing struct {
 
 // newListing classifies the addresses in a list. own holds the addresses of this host.
 func newListing(list *client.List, own client.HostAddrs) *listing {
-	l := &listing{List: list, isTaken: make(map[string]bool)}
+	l := &listing{List: list, isMember: make(map[string]bool), isTaken: make(map[string]bool)}
 	for i := range list.Nodes {
 		n := &list.Nodes[i]
+		l.isMember[n.Name] = n.State != memberlist.StateLeft
 		isAlive := n.State == memberlist.StateAlive
 		if isAlive {
 			l.isTaken[n.Address()] = true

@@ -22,6 +22,7 @@ type evidence struct {
 	packetsUseTCP bool          // with TLS, or with an application's transport
 	members       map[string]*observer
 	witness       *observer // see Survey.witness
+	listed        listing   // see Survey.listed
 	// about holds what other members recorded about each member, oldest first.
 	about   map[string][]*journalEntry
 	reports map[string][]*deathReport // each member's deaths and leaves, trusted or not

@@ -24,6 +24,7 @@ import (
 // Survey holds the results of the queries for one report.
 type Survey struct {
 	now           time.Time   // when the queries began; journal times are relative to it
+	listed        listing     // the member list from which the queried members were chosen
 	numMembers    int         // nodes that are listed as alive or suspect
 	observers     []*observer // the members that were queried, sorted by name
 	witness       *observer   // the node at the given address if no other can be reached, or nil
@@ -49,5 +50,6 @@ func (s *Survey) evidence() *evidence {
 	ev := newEvidence(s.observers)
 	ev.packetsUseTCP = s.packetsUseTCP
 	ev.witness = s.witness
+	ev.listed = s.listed
 	return ev
 }

@@ -22,7 +22,8 @@ type incident struct {
 	Text   string    `json:"text"`
 	Advice string    `json:"advice"`
 
-	summary string // the first sentence of Text, without its period
+	summary   string   // the first sentence of Text, without its period
+	lastAddrs []string // the addresses of unlisted members, for which Advice suggests doctor
 }
 
 // incidents groups the outages that began together and have the same cause and phase, so that each
@@ -100,7 +101,7 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	case variantWitnessNoAcks, variantWitnessAccused, variantWitnessLinks:
 		maps.Copy(names, peers) // they may be the ones that failed
 	}
-	return incident{
+	found := incident{
 		Kind:    string(first.kind),
 		Nodes:   sortedKeys(names),
 		From:    now.Add(first.from).UTC(),
@@ -110,6 +111,10 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 		Advice:  fill(words.advice),
 		summary: summary,
 	}
+	if first.variant == variantJournalUnavailable && !first.isRemoved() {
+		ev.adviseOnUnlisted(&found)
+	}
+	return found
 }
 
 // addrsText returns the distinct addresses of the named members.
