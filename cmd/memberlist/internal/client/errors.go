@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -24,12 +25,17 @@ var ErrNotCkit = errors.New("not a running ckit node")
 // Windows has its own error numbers for sockets.
 const (
 	windowsTooManyFiles syscall.Errno = 10024
+	windowsAddrNotAvail syscall.Errno = 10049
+	windowsAborted      syscall.Errno = 10053 // as after a write to a connection that the peer has closed
 	windowsReset        syscall.Errno = 10054
+	windowsShutdown     syscall.Errno = 10058 // the counterpart of EPIPE
 	windowsRefused      syscall.Errno = 10061
 )
 
-func isWindowsError(err error, number syscall.Errno) bool {
-	return runtime.GOOS == "windows" && errors.Is(err, number)
+// isWindowsError reports whether the process runs on Windows and err has one of the numbers.
+func isWindowsError(err error, numbers ...syscall.Errno) bool {
+	var number syscall.Errno
+	return runtime.GOOS == "windows" && errors.As(err, &number) && slices.Contains(numbers, number)
 }
 
 // IsUnreachable reports whether no connection was established.
@@ -57,7 +63,8 @@ func IsRefused(err error) bool {
 
 // IsReset reports whether the peer accepted a connection and then reset it.
 func IsReset(err error) bool {
-	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || isWindowsError(err, windowsReset)
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
+		isWindowsError(err, windowsAborted, windowsReset, windowsShutdown)
 }
 
 // IsClosedByPeer reports whether the peer closed or reset a connection.
@@ -72,7 +79,9 @@ func IsOutOfDescriptors(err error) bool {
 }
 
 // IsOutOfPorts reports whether this host lacked a local address for the connection.
-func IsOutOfPorts(err error) bool { return errors.Is(err, syscall.EADDRNOTAVAIL) }
+func IsOutOfPorts(err error) bool {
+	return errors.Is(err, syscall.EADDRNOTAVAIL) || isWindowsError(err, windowsAddrNotAvail)
+}
 
 // IsUnknownProtocol reports whether the response came from another kind of server.
 func IsUnknownProtocol(err error) bool { return errors.As(err, new(*memberlist.UnknownProtocolError)) }
