@@ -25,6 +25,12 @@ func (o *errWriter) Write(b []byte) (int, error) {
 // onTerminal reports whether standard output is a terminal.
 func (c *command) onTerminal() bool { return isTerminal(c.out) }
 
+// canUseEscapes reports whether standard output is a terminal that interprets escape sequences. It
+// enables them where that is necessary. Standard error never gets any.
+func (c *command) canUseEscapes() bool {
+	return c.onTerminal() && enableEscapes(fileOf(c.out))
+}
+
 // progress prints a progress message if standard error is a terminal.
 func (c *command) progress(message string) {
 	if isTerminal(c.errOut) {
@@ -33,15 +39,21 @@ func (c *command) progress(message string) {
 }
 
 func isTerminal(out io.Writer) bool {
-	if o, ok := out.(*errWriter); ok {
-		out = o.Writer
-	}
-	file, ok := out.(*os.File)
-	if !ok || os.Getenv("TERM") == "dumb" {
+	file := fileOf(out)
+	if file == nil || os.Getenv("TERM") == "dumb" {
 		return false
 	}
 	info, err := file.Stat()
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+// fileOf returns the file to which out writes, or nil.
+func fileOf(out io.Writer) *os.File {
+	if o, ok := out.(*errWriter); ok {
+		out = o.Writer
+	}
+	file, _ := out.(*os.File)
+	return file
 }
 
 // colors maps states to terminal escape sequences. All sequences have the same length, so that
@@ -53,7 +65,7 @@ var colors = map[string]string{
 // colorize returns a state in its color if the output is a terminal that should show colors.
 func (c *command) colorize(state string) string {
 	color, ok := colors[state]
-	if !ok || !c.onTerminal() || os.Getenv("NO_COLOR") != "" {
+	if !ok || os.Getenv("NO_COLOR") != "" || !c.canUseEscapes() {
 		return state
 	}
 	return color + state + "\x1b[0m"
