@@ -18,7 +18,9 @@ import (
 
 // isSettled reports whether the failure detector has had time to react to a failure at the given
 // time, so that the journals would show the reaction.
-func (ev *evidence) isSettled(failedAt time.Duration) bool { return failedAt <= -ev.intervals(8) }
+func (ev *evidence) isSettled(failedAt time.Duration) bool {
+	return failedAt <= -ev.intervals(reactionIntervals)
+}
 
 // diagnose returns all outages with their causes.
 func (ev *evidence) diagnose() (found []*outage) {
@@ -59,10 +61,10 @@ func (ev *evidence) isSymptom(o, other *outage) bool {
 	case other.name != o.name:
 		return false
 	case o.kind == kindRestarted:
-		return other.onsetAt <= o.to && o.from <= other.to+ev.intervals(5)
+		return other.onsetAt <= o.to && o.from <= other.to+ev.intervals(lateRestartIntervals)
 	case o.to == never && other.to != never:
 		return false
-	case other.isExit() && o.to != never && o.from < other.onsetAt-ev.intervals(5):
+	case other.isExit() && o.to != never && o.from < other.onsetAt-ev.intervals(exitLeadIntervals):
 		return false // an exit does not explain the trouble that preceded it
 	case o.kind == kindCertificate: // no other fault causes rejections
 		return o.episode == other.episode
@@ -80,10 +82,10 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	if o.phase == phaseRejoined && o.rejoinedAt == never {
 		c.to = o.lastSeenAt
 	}
-	restartDeadline := min(c.to+ev.intervals(5), never)
+	restartDeadline := min(c.to+ev.intervals(lateRestartIntervals), never)
 	move := ev.moveEnding(o, restartDeadline)
 	episode := ev.episodeCausing(o)
-	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(5), c.to))
+	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(lateRefusalIntervals), c.to))
 	isRunningAgain := o.phase == phaseRejoined || m.result == queryOK
 	outlived := m.ranThrough(o.onsetAt, o.declaredAt) && o.entries[0].reason != memberlist.ReasonMoved
 	inJournal := ev.causeInJournal(m, o, c, udpFaults)
@@ -153,7 +155,7 @@ func (ev *evidence) sharesAddress(m *observer, onsetAt time.Duration) bool {
 		}
 		hasRunSince := slices.ContainsFunc(ev.about[m.name], func(e *journalEntry) bool {
 			isSignOfLife := e.isChangeTo(memberlist.StateAlive) && e.reason != memberlist.ReasonListed
-			return isSignOfLife && e.at > other.startedAt+ev.intervals(5)
+			return isSignOfLife && e.at > other.startedAt+ev.intervals(staleUpdateIntervals)
 		})
 		if hasRunSince && onsetAt > other.startedAt && !m.ownsJournal() {
 			return true
@@ -263,7 +265,7 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 	length := until - o.onsetAt
 	stalled, stall := overlap(m.stalls, o.onsetAt, until)
 	silent, silence := overlap(m.silences, o.onsetAt, until)
-	if stalled >= 3*ev.interval/2 && 3*stalled > length {
+	if stalled >= ev.minDisruption() && 3*stalled > length {
 		return stallCause(stall)
 	}
 	if o.phase == phaseSuspect {
@@ -292,7 +294,7 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 		c.kind = kindCutOff
 		c.lasted = silence.lasted
 		c.from = silence.from
-	case m.refutedBetween(o.onsetAt, min(until, c.to-3*ev.interval)):
+	case m.refutedBetween(o.onsetAt, min(until, c.to-recoveryIntervals*ev.interval)):
 		c.kind = kindLoss
 	default:
 		c.kind, c.variant = kindUnknown, variantRan
@@ -321,7 +323,7 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 	case ev.hasTrustingPeer(m, silence):
 	case numAccusers > 0:
 		c.kind, c.variant = kindOneWay, variantNone
-	case m.refutedBetween(silence.from-ev.intervals(30), silence.to): // some packets get through
+	case m.refutedBetween(silence.from-ev.intervals(priorRefutationIntervals), silence.to): // some packets get through
 	default:
 		c.kind, c.variant = kindCutOff, variantNone
 	}
@@ -336,7 +338,7 @@ func (ev *evidence) hasTrustingPeer(m *observer, silence span) bool {
 	if ev.member(m.name).otherProcess == m {
 		return false
 	}
-	isRecent := silence.to > -ev.intervals(60)
+	isRecent := silence.to > -ev.intervals(completeJournalIntervals)
 	return isRecent && slices.ContainsFunc(ev.peersAt(m, silence.from), func(peer *observer) bool {
 		last := peer.lastChange(m.name, silence.to-ev.interval)
 		return peer.ranThrough(silence.from, silence.to) && (last == nil || last.to == memberlist.StateAlive)
@@ -361,8 +363,8 @@ func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, 
 	seen := map[string]bool{m.name: true, "": true}
 	for i := range m.entries {
 		e := &m.entries[i]
-		earliest := from + 4*ev.interval
-		latest := end - 3*ev.interval
+		earliest := from + preFaultUpdateIntervals*ev.interval
+		latest := end - recoveryIntervals*ev.interval
 		isAccuser := accusers[e.source]
 		if e.reason == memberlist.ReasonDenied { // the fault caused it, so it cannot be much older
 			isAccuser = true
@@ -405,7 +407,8 @@ func (ev *evidence) quickRestarts() (found []*outage) {
 	for _, name := range sortedKeys(ev.members) {
 		for _, run := range ev.members[name].runs {
 			for _, e := range ev.about[name] {
-				precedesStart := run.startKnown && e.at > run.from-ev.intervals(5) && e.at < run.from+ev.interval
+				precedesStart := run.startKnown && e.at > run.from-ev.intervals(quickRestartIntervals) &&
+					e.at < run.from+ev.interval
 				if e.reason == memberlist.ReasonRefused && precedesStart && !ev.wasGoneAround(name, e.at, run.from) {
 					restart := cause{kind: kindRestarted, from: e.firstAt, to: run.from}
 					found = append(found, survivedOutage(name, restart))
@@ -421,8 +424,8 @@ func (ev *evidence) quickRestarts() (found []*outage) {
 // the process that was replaced at startedAt. The leave of a later process cannot.
 func (ev *evidence) wasGoneAround(name string, at, startedAt time.Duration) bool {
 	return slices.ContainsFunc(ev.reports[name], func(r *deathReport) bool {
-		isLaterLeave := !r.entries[0].isDeath() && r.firstAt > startedAt+ev.intervals(5)
-		return r.distanceTo(at) < ev.intervals(30) && !isLaterLeave
+		isLaterLeave := !r.entries[0].isDeath() && r.firstAt > startedAt+ev.intervals(staleUpdateIntervals)
+		return r.distanceTo(at) < ev.intervals(nearReportIntervals) && !isLaterLeave
 	})
 }
 
@@ -443,7 +446,7 @@ func (ev *evidence) selfReported(mistaken []*journalEntry) (found []*outage) {
 		entries := byObserver[m]
 		slices.SortFunc(entries, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
 		for _, r := range ev.groupReports(entries, func(*journalEntry) bool { return true }) {
-			from, to := r.firstAt-ev.intervals(15), r.lastAt+ev.interval
+			from, to := r.firstAt-ev.intervals(falseDeathIntervals), r.lastAt+ev.interval
 			_, stall := overlap(m.stalls, from, to)
 			_, silence := overlap(silences, from, to)
 			c := cause{kind: kindUnknown, variant: variantFalsePositive, from: r.firstAt, to: r.lastAt}

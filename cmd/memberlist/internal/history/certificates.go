@@ -119,7 +119,7 @@ func (ev *evidence) indexRejections() {
 			name = unconfirmed.commonSide(r)
 		}
 		episodes := ev.episodes[name]
-		if n := len(episodes); n == 0 || r.firstAt > episodes[n-1].endAt+ev.intervals(5) {
+		if n := len(episodes); n == 0 || r.firstAt > episodes[n-1].endAt+ev.intervals(rejectionGapIntervals) {
 			episodes = append(episodes, newEpisode(name, r))
 		}
 		episodes[len(episodes)-1].add(r)

@@ -47,7 +47,7 @@ func (ev *evidence) alignSavedJournals() {
 		m := ev.members[name]
 		nextAt := m.startedAt
 		for _, entries := range slices.Backward(m.earlierJournals()) {
-			shift := index.clockError(entries, nextAt-entries[len(entries)-1].at, ev.intervals(5))
+			shift := index.clockError(entries, nextAt-entries[len(entries)-1].at, ev.intervals(clockToleranceIntervals))
 			for i := range entries {
 				entries[i].firstAt += shift
 				entries[i].at += shift

@@ -21,7 +21,7 @@ func (ev *evidence) isConfirmed(r *deathReport, earlier []*outage) bool {
 	if isLatest && returnedAt == never && ev.isStillUnresponsive(r.entries) {
 		return true
 	}
-	onsetAt := r.firstAt - r.entries[0].lasted - ev.intervals(2)
+	onsetAt := r.firstAt - r.entries[0].lasted - ev.intervals(probeFailureIntervals)
 	if n := len(earlier); n > 0 && earlier[n-1].rejoinedAt > onsetAt {
 		return false // the evidence from that time belongs to the previous outage
 	}
@@ -60,7 +60,7 @@ func (ev *evidence) hasExitedDuring(r *deathReport, onsetAt, returnedAt time.Dur
 	if m.ranThrough(onsetAt, r.firstAt) {
 		return false
 	}
-	wasRefused := ev.refusedBetween(m.name, onsetAt, min(r.lastAt+ev.intervals(5), returnedAt))
+	wasRefused := ev.refusedBetween(m.name, onsetAt, min(r.lastAt+ev.intervals(lateRefusalIntervals), returnedAt))
 	return wasRefused || m.nextStart(onsetAt) < min(returnedAt+ev.interval, never)
 }
 
@@ -73,7 +73,8 @@ func (ev *evidence) isUndisputed(accusations []*journalEntry) bool {
 // hasDissenter reports whether some member ran without a stall at the time of an accusation, and
 // did not record that failure itself, either shortly before or shortly afterward.
 func (ev *evidence) hasDissenter(accusation *journalEntry) bool {
-	from, to := accusation.at-accusation.lasted-ev.intervals(15), accusation.at+ev.intervals(15)
+	from := accusation.at - accusation.lasted - ev.intervals(agreementIntervals)
+	to := accusation.at + ev.intervals(agreementIntervals)
 	for _, peer := range ev.members {
 		wasRunning := peer.ranThrough(accusation.at-accusation.lasted, to) && !ev.hadStalled(peer, accusation.at)
 		if peer.name == accusation.about || !wasRunning {

@@ -93,12 +93,6 @@ func newEvidence(observers []*observer) *evidence {
 	return ev
 }
 
-// intervals returns n probe intervals. An interval counts as at least a second, because some of the
-// delays between members do not shrink with it.
-func (ev *evidence) intervals(n int) time.Duration {
-	return time.Duration(n) * max(ev.interval, time.Second)
-}
-
 // member returns the named member. A member that was not queried has the result queryNotSent.
 func (ev *evidence) member(name string) *observer {
 	if o := ev.members[name]; o != nil {
@@ -115,7 +109,7 @@ func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journal
 	sawReturn := make(map[*observer]bool) // since the latest report began
 	hasMoved := false                     // since the latest report began
 	isNewFault := func(e *journalEntry) bool {
-		if latest == nil || e.at-latest.lastAt > ev.intervals(15) {
+		if latest == nil || e.at-latest.lastAt > ev.intervals(reportGapIntervals) {
 			return true
 		}
 		if latest.entries[0].isDeath() && !e.isDeath() {
@@ -147,7 +141,7 @@ func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journal
 
 // reportNear returns the report about a member that is closest to a time, or nil if none is close.
 func (ev *evidence) reportNear(name string, at time.Duration) (nearest *deathReport) {
-	least := ev.intervals(30)
+	least := ev.intervals(nearReportIntervals)
 	for _, r := range ev.reports[name] {
 		if distance := r.distanceTo(at); distance < least {
 			nearest = r
@@ -229,17 +223,18 @@ func (ev *evidence) isTrusted(e *journalEntry) bool {
 
 // hadStalled reports whether a member stalled shortly before a time, for long enough to miss acks.
 func (ev *evidence) hadStalled(o *observer, at time.Duration) bool {
-	stalled, _ := overlap(o.stalls, at-10*ev.interval, at)
-	return stalled >= 3*ev.interval/2
+	stalled, _ := overlap(o.stalls, at-distrustIntervals*ev.interval, at)
+	return stalled >= ev.minDisruption()
 }
 
 // hadConnectivity reports whether the member that recorded an entry was receiving acks then, and
 // was not shut out because of a certificate.
 func (ev *evidence) hadConnectivity(e *journalEntry) bool {
-	silent, _ := overlap(e.observer.silences, e.at-10*ev.interval, e.at+ev.interval)
+	silent, _ := overlap(e.observer.silences, e.at-distrustIntervals*ev.interval, e.at+ev.interval)
 	_, current := overlap(e.observer.silences, e.at-1, e.at)
-	isolated := silent >= 5*ev.interval || current.lasted >= 5*ev.interval || (current.lasted > 0 && current.isOpen())
-	shutOut := ev.episodeDuring(e.observer.name, e.at-e.lasted-10*ev.interval, e.at) != nil
+	isolated := silent >= minIsolationIntervals*ev.interval || current.lasted >= minIsolationIntervals*ev.interval ||
+		(current.lasted > 0 && current.isOpen())
+	shutOut := ev.episodeDuring(e.observer.name, e.at-e.lasted-distrustIntervals*ev.interval, e.at) != nil
 	return !isolated && !shutOut
 }
 
@@ -249,7 +244,7 @@ func (ev *evidence) hadConnectivity(e *journalEntry) bool {
 func (ev *evidence) isOutvoted(e *journalEntry) bool {
 	numVotes := len(observersOf(ev.reportNear(e.about, e.at).entries))
 	return slices.ContainsFunc(ev.reports[e.observer.name], func(r *deathReport) bool {
-		return r.entries[0].isDeath() && r.firstAt < e.at+ev.intervals(15) &&
+		return r.entries[0].isDeath() && r.firstAt < e.at+ev.intervals(counterReportIntervals) &&
 			len(observersOf(r.entries)) > 2*numVotes && ev.returnAfter(r.entries) > e.at
 	})
 }

@@ -49,7 +49,8 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 		end := outages[0].to
 		for ; n < len(outages) && compareKeys(outages[0], outages[n]) == 0; n++ {
 			o := outages[n]
-			if o.from >= outages[n-1].from+ev.intervals(5) && (o.kind != kindSplit || o.from >= end) {
+			if o.from >= outages[n-1].from+ev.intervals(incidentGapIntervals) &&
+				(o.kind != kindSplit || o.from >= end) {
 				break
 			}
 			end = max(end, o.to)

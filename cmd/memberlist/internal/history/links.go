@@ -78,7 +78,7 @@ func (ev *evidence) unexplainedFailures(e *journalEntry) (times int, ok bool) {
 		if last := e.observer.lastChange(e.about, at); last != nil && last.to != memberlist.StateAlive {
 			continue
 		}
-		from, to := at-ev.intervals(30), at+ev.intervals(30)
+		from, to := at-ev.intervals(healthyMarginIntervals), at+ev.intervals(healthyMarginIntervals)
 		if ev.wasHealthy(e.observer.name, from, to) && ev.wasHealthy(e.about, from, to) {
 			ok = true
 			numSettled += btoi(ev.isSettled(at))
@@ -96,7 +96,7 @@ func (ev *evidence) wasHealthy(name string, from, to time.Duration) bool {
 	usedFallback := func(e *journalEntry) bool {
 		return e.reason == memberlist.ReasonOnlyStreams && e.at > from && e.firstAt < to
 	}
-	if stalled >= 3*ev.interval/2 || silent > 0 || m.refutedBetween(from, to) ||
+	if stalled >= ev.minDisruption() || silent > 0 || m.refutedBetween(from, to) ||
 		slices.ContainsFunc(m.entries, func(e journalEntry) bool { return usedFallback(&e) }) {
 		return false
 	}
@@ -132,11 +132,11 @@ func (ev *evidence) lossFaults() []*outage {
 		}
 	}
 	faults := slices.DeleteFunc(ev.attribute(kindLoss, failures, 5), func(o *outage) bool {
-		return o.lastSeenAt-o.from < 5*ev.interval
+		return o.lastSeenAt-o.from < minLossIntervals*ev.interval
 	})
 	for _, o := range faults { // only the member's own journal can tell packet loss from stalls
 		m := ev.member(o.name)
-		if stalled, stall := overlap(m.stalls, o.from, o.lastSeenAt); stalled > 3*ev.interval/2 {
+		if stalled, stall := overlap(m.stalls, o.from, o.lastSeenAt); stalled > ev.minDisruption() {
 			o.kind = kindSlow
 			o.variant = variantNone
 			o.lasted = stall.lasted
@@ -158,7 +158,7 @@ func (ev *evidence) attribute(kind incidentKind, failures []linkFailure, minTime
 	for len(failures) > 0 {
 		end := 1
 		lastAt := failures[0].at
-		for ; end < len(failures) && failures[end].firstAt < lastAt+ev.intervals(60); end++ {
+		for ; end < len(failures) && failures[end].firstAt < lastAt+ev.intervals(linkFailureGapIntervals); end++ {
 			lastAt = max(lastAt, failures[end].at)
 		}
 		for episode := failures[:end]; ; {
@@ -228,7 +228,8 @@ func (ev *evidence) linkOutage(kind incidentKind, name string, failures []linkFa
 		c.variant = variantOutgoing
 	}
 	o := survivedOutage(name, c)
-	stillBlocksQuery := kind == kindTCPBlocked && ev.member(name).result > queryOK && c.to > -ev.intervals(120)
+	stillBlocksQuery := kind == kindTCPBlocked && ev.member(name).result > queryOK &&
+		c.to > -ev.intervals(recentTCPFaultIntervals)
 	if !ev.isSettled(c.to) || stillBlocksQuery {
 		o.to = never // nothing shows that the fault has ended
 	}

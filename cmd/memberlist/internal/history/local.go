@@ -53,13 +53,13 @@ func (ev *evidence) stayedAlive(name string) bool {
 		case e.isChangeTo(memberlist.StateAlive):
 			aliveAt = min(aliveAt, e.at)
 		case e.isObservation():
-		case e.at-aliveAt >= ev.intervals(15):
+		case e.at-aliveAt >= ev.intervals(unsuspectedIntervals):
 			return true
 		default:
 			aliveAt = never
 		}
 	}
-	return -aliveAt >= ev.intervals(15)
+	return -aliveAt >= ev.intervals(unsuspectedIntervals)
 }
 
 // localAddressFaults finds the stranded members that peers have failed to reach. Such a member may

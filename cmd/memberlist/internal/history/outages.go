@@ -108,7 +108,7 @@ func (ev *evidence) newOutage(name string, p phase, entries []*journalEntry) *ou
 	}
 	// It takes up to two intervals until a member is probed and the probe fails. The failure cannot
 	// have begun before the member joined, though.
-	o.onsetAt = o.suspectedAt - ev.intervals(2)
+	o.onsetAt = o.suspectedAt - ev.intervals(probeFailureIntervals)
 	for _, e := range ev.about[name] {
 		if e.isReturn() && e.observer == entries[0].observer && e.at < o.suspectedAt {
 			o.onsetAt = max(o.onsetAt, e.at)
@@ -131,7 +131,8 @@ func (ev *evidence) rejoinedBetween(name string, from, to time.Duration) bool {
 // partition.
 func (ev *evidence) rejoinedUnrecorded(o *outage) bool {
 	m := ev.member(o.name)
-	return m.result != queryNotSent && m.state == memberlist.StateAlive && o.lastSeenAt < -ev.intervals(15) &&
+	return m.result != queryNotSent && m.state == memberlist.StateAlive &&
+		o.lastSeenAt < -ev.intervals(deathSpreadIntervals) &&
 		!slices.ContainsFunc(m.silences, span.isOpen) &&
 		!slices.ContainsFunc(o.entries, func(e *journalEntry) bool { return e.observer.state != memberlist.StateAlive })
 }
@@ -161,15 +162,17 @@ func (ev *evidence) unresolvedSuspicions(name string, selected func(*journalEntr
 		}
 	}
 	// Journals drop entries, so an old suspicion is open only if the member list agrees.
-	if n := len(open); n > 0 && open[n-1].at < -ev.intervals(15) && ev.member(name).state != memberlist.StateSuspect {
+	if n := len(open); n > 0 && open[n-1].at < -ev.intervals(openSuspicionIntervals) &&
+		ev.member(name).state != memberlist.StateSuspect {
 		return nil
 	}
 	return open
 }
 
-// isNear reports whether a time is within 60 probe intervals of an outage.
+// isNear reports whether a time is within nearOutageIntervals of an outage.
 func (ev *evidence) isNear(o *outage, at time.Duration) bool {
-	return at > o.onsetAt-ev.intervals(60) && at < max(o.lastSeenAt, o.to)+ev.intervals(60)
+	return at > o.onsetAt-ev.intervals(nearOutageIntervals) &&
+		at < max(o.lastSeenAt, o.to)+ev.intervals(nearOutageIntervals)
 }
 
 // survivedOutage returns an outage for trouble during which the member was not declared dead.

@@ -49,7 +49,8 @@ func (ev *evidence) reportersOf(o *outage) (names []string) {
 // beganWith reports whether an outage began with a partition. It may appear to begin later, because
 // the other side does not probe all members immediately.
 func (ev *evidence) beganWith(o, split *outage) bool {
-	return split.onsetAt < o.onsetAt+ev.intervals(5) && min(o.onsetAt, o.from) < split.onsetAt+ev.intervals(15)
+	return split.onsetAt < o.onsetAt+ev.intervals(splitLeadIntervals) &&
+		min(o.onsetAt, o.from) < split.onsetAt+ev.intervals(splitLagIntervals)
 }
 
 // lastedAsLongAs reports whether two outages are both still open, or are known to have ended
@@ -58,7 +59,7 @@ func (ev *evidence) lastedAsLongAs(a, b *outage) bool {
 	if a.rejoinedAt == never || b.rejoinedAt == never {
 		return a.phase != phaseRejoined && b.phase != phaseRejoined
 	}
-	return (a.rejoinedAt - b.rejoinedAt).Abs() <= ev.intervals(3)
+	return (a.rejoinedAt - b.rejoinedAt).Abs() <= ev.intervals(splitHealingIntervals)
 }
 
 // exitedDuring reports whether the member's process may have exited before a partition ended, so

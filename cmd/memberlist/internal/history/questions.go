@@ -163,9 +163,9 @@ func (h *History) BlockedPorts() (blocked []BlockedPort) {
 		switch o.kind {
 		case kindUDPBlocked:
 			b.IsUDP = true
-			b.MaxAge = ev.intervals(15)
+			b.MaxAge = ev.intervals(recentUDPFaultIntervals)
 		case kindTCPBlocked:
-			b.MaxAge = ev.intervals(120) // push/pulls are rarer than probes
+			b.MaxAge = ev.intervals(recentTCPFaultIntervals)
 		default:
 			continue
 		}

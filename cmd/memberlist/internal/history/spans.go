@@ -64,15 +64,15 @@ func (ev *evidence) inferSilences(o *observer) (silences []span) {
 		}
 		// A node without acks waits three intervals, and then for one more probe, before it accuses
 		// a peer.
-		from := run[0].at - run[0].lasted - 4*ev.interval
+		from := run[0].at - run[0].lasted - selfCheckIntervals*ev.interval
 		last := run[len(run)-1].at
 		to = min(to, o.runUntil(last))
 		run = nil
 		isLost := func(peer *observer) bool {
-			ours, theirs := o.lastChange(peer.name, last+ev.intervals(15)), peer.lastChange(o.name, last)
+			ours, theirs := o.lastChange(peer.name, last+ev.intervals(lastPeerIntervals)), peer.lastChange(o.name, last)
 			isAccused := ours != nil && ours.isAccusation() && ours.at < to
 			isAccuser := theirs != nil && theirs.isAccusation()
-			isUnreachableNow := peer.result == queryUnreachable && to >= 0 && last > -ev.intervals(15)
+			isUnreachableNow := peer.result == queryUnreachable && to >= 0 && last > -ev.intervals(lastPeerIntervals)
 			return isAccused || isAccuser || isUnreachableNow
 		}
 		remaining := ev.peersAt(o, last)
@@ -94,7 +94,7 @@ func (ev *evidence) inferSilences(o *observer) (silences []span) {
 		case e.isReturn():
 			finish(e.at)
 		case e.reason == memberlist.ReasonTimeout:
-			if len(run) > 0 && e.at-run[len(run)-1].at > ev.intervals(30) {
+			if len(run) > 0 && e.at-run[len(run)-1].at > ev.intervals(deathGapIntervals) {
 				run = nil
 			}
 			run = append(run, e)
@@ -124,7 +124,7 @@ func (ev *evidence) peersWereDown(o *observer, silence span) bool {
 func (ev *evidence) wasNotRunning(peer, o *observer, silence span) bool {
 	last := peer.lastChange(o.name, peer.runUntil(silence.from))
 	wasEstablished := last != nil && last.to != memberlist.StateAlive &&
-		peer.ranThrough(silence.from, silence.from+ev.intervals(8))
+		peer.ranThrough(silence.from, silence.from+ev.intervals(reactionIntervals))
 	switch {
 	case wasEstablished, peer.ranThrough(silence.from, silence.to):
 		return false

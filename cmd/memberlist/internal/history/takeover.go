@@ -71,9 +71,9 @@ func (ev *evidence) faultDuring(process *observer, o *outage) cause {
 	}
 	_, stall := overlap(process.stalls, o.onsetAt, until)
 	// The start of an inferred silence is an estimate, which is late if the probes have slowed down.
-	_, silence := overlap(process.silences, o.onsetAt, until+ev.intervals(60))
+	_, silence := overlap(process.silences, o.onsetAt, until+ev.intervals(lateSilenceIntervals))
 	switch {
-	case stall.lasted >= 3*ev.interval/2 && 2*stall.lasted > silence.lasted:
+	case stall.lasted >= ev.minDisruption() && 2*stall.lasted > silence.lasted:
 		return stallCause(stall)
 	case silence.lasted > 0:
 		return ev.silenceCause(process, silence)

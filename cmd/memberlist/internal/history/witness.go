@@ -19,7 +19,7 @@ func (ev *evidence) witnessFaults() (found []*outage) {
 		return nil
 	}
 	wasAccused := func(s span) bool {
-		return s.lasted >= 3*ev.interval/2 && m.refutedBetween(s.from, s.to+ev.intervals(30))
+		return s.lasted >= ev.minDisruption() && m.refutedBetween(s.from, s.to+ev.intervals(lateRefutationIntervals))
 	}
 	for _, stall := range m.stalls {
 		if wasAccused(stall) {
@@ -37,7 +37,8 @@ func (ev *evidence) witnessFaults() (found []*outage) {
 			found = append(found, survivedOutage(m.name, cause{kind: kindLeft, from: e.at, to: e.at}))
 		}
 		isCleared := e.isChangeTo(memberlist.StateAlive) && e.from == memberlist.StateSuspect
-		if from := e.at - e.lasted; isCleared && ev.wasLastRefusedBetween(e.about, from-ev.intervals(2), e.at) {
+		from := e.at - e.lasted
+		if isCleared && ev.wasLastRefusedBetween(e.about, from-ev.intervals(probeFailureIntervals), e.at) {
 			found = append(found, survivedOutage(e.about, cause{kind: kindRestarted, from: from, to: e.at}))
 		}
 	}
