@@ -98,32 +98,45 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	hasStalled := inJournal.kind == kindFrozen || inJournal.kind == kindSlow
 	switch {
 	case o.isLeave() && move != nil && m.tookOver(move, o.declaredAt):
+		// A handover is a leave too, so it comes before the plain leave.
 		return ev.takeoverCause(m, o, c, move, restartDeadline)
 	case o.isLeave():
+		// The member announced its leave, whereas the rules below infer a cause, and would take the
+		// exit that follows for a failure.
 		c.kind = kindLeft
 		c.from = o.declaredAt
 		c.to = o.declaredAt
 	case move == nil && wasStranded && !hasStalled:
+		// A local address can lead to the wrong host, so the refusals and query results that the
+		// rules below use prove nothing about the member.
 		c.kind, c.variant = kindUnknown, variantLocalAddress
 	case move == nil && ev.sharesAddress(m, o.onsetAt):
+		// The member list looks as it does after a replacement, so this comes before that rule.
 		c.kind, c.variant = kindUnknown, variantSharedAddress
 	case m.result == queryReplaced && o.phase == phaseGone:
+		// A replacement ends the incident, which the rules below would leave open.
 		c.kind = kindRestarted
 		c.variant = variantReplaced
 		c.to = o.lastSeenAt
 	case episode != nil && !refused:
+		// A rejected member runs without acks, which its journal would show as a network fault.
 		c.kind = kindCertificate
 		c.episode = episode
 		c.variant, c.peers = ev.summarizeEpisode(episode)
 	case move != nil && (m.tookOver(move, o.onsetAt) || m.formerProcessRanSince(move.source, o.onsetAt)):
+		// The member's journal is its successor's, which the rules below would take for the journal
+		// of the process that failed.
 		return ev.takeoverCause(m, o, c, move, restartDeadline)
 	case o.phase == phaseSuspect && m.isBeingTakenOver():
+		// No journal has the move yet, so the last rule would report only the failed query.
 		c.kind, c.variant = kindMoved, variantPendingTakeover
 		c.formerAddr = m.addr
 		c.newAddr = m.otherProcess.addr
 	case outlived && isCredible:
+		// The process ran throughout the failure, so a later move or restart is not the cause.
 		return inJournal
 	case move != nil:
+		// A restart at a new address fits the next rule too, which would omit the move.
 		c.kind = kindMoved
 		c.formerAddr = move.source
 		c.newAddr = ev.addrAfter(move, restartDeadline)
@@ -131,15 +144,20 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 			c.variant = variantRan
 		}
 	case hasRestarted:
+		// The old process is not known to have outlived the failure, so its exit explains the death
+		// better than an earlier fault, which the next rule would name.
 		c.kind = kindRestarted
 		if m.result == queryRefused { // its journal cannot confirm the restart
 			c.variant = variantRefusing
 		}
-	case ev.isCorroborated(o.name, o.onsetAt, o.declaredAt): // by the journal of an earlier process
+	case ev.isCorroborated(o.name, o.onsetAt, o.declaredAt):
+		// The saved journal of an earlier process shows the fault, which the next rule would deny.
 		return inJournal
 	case m.savesJournal() && o.phase != phaseSuspect:
+		// The member saves its journal, so the last rule must not advise setting Config.PeersFile.
 		c.kind, c.variant = kindUnknown, variantUnsaved
 	default:
+		// The query shows only the member's present state, so it is the weakest evidence.
 		c.kind, c.variant = ev.causeFromQuery(m.result, o.phase, refused)
 	}
 	return c
