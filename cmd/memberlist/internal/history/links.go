@@ -1,6 +1,6 @@
 package history
 
-// This file finds network faults that members survived,. Each failure is between two members and
+// This file finds network faults that members survived. Each failure is between two members and
 // the fault can be at either end, so it is attributed to the member that the most failures have in
 // common.
 
