@@ -99,6 +99,10 @@ func TestDskitDropsPacketsWhileAllWritersAreBusy(t *testing.T) {
 		require.Empty(t, peer.sources)
 		require.Equal(t, 1, sender.endpoint.Traffic().Dropped)
 		require.Equal(t, 3, sender.endpoint.Traffic().Failed)
+		droppedAt := sender.endpoint.net.Now() - 2*time.Second
+		require.True(t, sender.endpoint.HasDropped(droppedAt, droppedAt))
+		require.False(t, sender.endpoint.HasDropped(0, droppedAt-1))
+		require.False(t, sender.endpoint.HasDropped(droppedAt+1, time.Minute))
 
 		sender.send(t, peer)
 		require.Equal(t, sender.addr, (<-peer.sources).String())
