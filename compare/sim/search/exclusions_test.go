@@ -1,0 +1,46 @@
+package search
+
+// This file tests that a condition excuses only the events that its cause can reach.
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// addLostBroadcast records a broadcast that no peer gets, with the origin and the times of a write.
+func addLostBroadcast(s *simulation, like *write) {
+	lost := *like
+	lost.id = len(s.writes)
+	lost.key = "lost"
+	lost.replacedAt = never
+	s.writes = append(s.writes, &lost)
+}
+
+// A drop holds up the packets of a replaced broadcast even long after the broadcast was queued.
+func TestBroadcastMayOutliveReplacementWhileDskitDrops(t *testing.T) {
+	const plan = "Nodes=3 Host=dskit WriteInterval=100ms; outage At=8s For=3s Node=1"
+	verdict := verdictAfter(t, plan, checkBroadcastEnds, func(s *simulation) {
+		w := s.writes[0]
+		outageAt := stepFaults(s)[0].from
+		require.True(t, w.origin.Endpoint.HasDropped(outageAt, outageAt+1500*time.Millisecond))
+		w.replacedAt = outageAt - 100*time.Millisecond
+		peer := s.processes[(w.origin.Number+1)%3]
+		peer.App.replica.direct[w.id] = span{w.at, outageAt + 2*time.Second}
+	})
+	require.Nil(t, verdict.Violation)
+}
+
+func TestBroadcastMustArriveBeforeCkitOverflows(t *testing.T) {
+	const plan = "Nodes=2 Host=ckit RoundTrip=150ms WriteInterval=2s"
+	verdictAfter(t, plan, checkBroadcastSent, func(s *simulation) {
+		for _, p := range s.processes { // overflow a queue of each endpoint after the run
+			carrier := s.setup.profile().NewCarrier(p.Endpoint)
+			for p.Endpoint.Traffic().Dropped == 0 {
+				carrier.Send(nil, p.Addr.String())
+			}
+		}
+		time.Sleep(2 * time.Hour) // for the senders to end
+	})
+}
