@@ -79,6 +79,18 @@ func TestCkitPacketsWaitBehindAVanishedHost(t *testing.T) {
 	})
 }
 
+func TestCkitIsIdleOnlyAfterItsLastPacket(t *testing.T) {
+	testCarrier(t, NewCkit, func(t *testing.T, sender, _, lost carrierHost) {
+		sentAt := sender.endpoint.net.Now()
+		sender.send(t, lost)
+		sender.send(t, lost)
+		time.Sleep(9 * time.Second)
+		require.Equal(t, sentAt, sender.endpoint.LastIdleAt())
+		time.Sleep(2 * time.Second)
+		require.Equal(t, sentAt+11*time.Second, sender.endpoint.LastIdleAt())
+	})
+}
+
 func TestCkitDialNeedsThePeersProcess(t *testing.T) {
 	testCarrier(t, NewCkit, func(t *testing.T, sender, peer, _ carrierHost) {
 		peer.endpoint.Stall(time.Minute, StallBlocks)

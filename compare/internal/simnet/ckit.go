@@ -66,9 +66,11 @@ func (c *ckit) runSender() {
 	for {
 		select {
 		case p := <-c.queue:
+			c.endpoint.setSending(true)
 			if _, err := c.roundTrip(p.to, p.buf, ckitPacketTimeout); err != nil {
 				c.endpoint.count(Traffic{Failed: 1})
 			}
+			c.endpoint.setSending(len(c.queue) > 0)
 		case <-c.endpoint.done:
 			return
 		}

@@ -3,6 +3,7 @@ package search
 // This file tests that a condition excuses only the events that its cause can reach.
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -43,4 +44,19 @@ func TestBroadcastMustArriveBeforeCkitOverflows(t *testing.T) {
 		}
 		time.Sleep(2 * time.Hour) // for the senders to end
 	})
+}
+
+func TestBroadcastMustArriveOnceCkitHasEmptiedItsQueue(t *testing.T) {
+	const plan = "Nodes=2 Host=ckit WriteInterval=2s; outage At=5s For=1s; wait For=20s"
+	for _, hasEmptied := range []bool{true, false} {
+		verdict := verdictAfter(t, plan, checkBroadcastSent, func(s *simulation) {
+			outage := stepFaults(s)[0]
+			w := s.writes[slices.IndexFunc(s.writes, func(w *write) bool { return w.at > outage.to+10*time.Second })]
+			if !hasEmptied {
+				w.transportIdleAt = outage.from
+			}
+			addLostBroadcast(s, w)
+		})
+		require.Equal(t, hasEmptied, verdict.Violation != nil)
+	}
 }

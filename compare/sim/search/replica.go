@@ -26,6 +26,8 @@ type write struct {
 	origin *process
 	at     time.Duration
 
+	transportIdleAt time.Duration // when the queue of the origin's transport was last empty before the write
+
 	isDeletion  bool
 	numArrivals int // the number of other processes whose maps have applied the write
 
@@ -80,6 +82,7 @@ func (s *simulation) writePeriodically(p *process, choice int) {
 func (s *simulation) apply(w *write) *write {
 	p := w.origin
 	w.at = s.Net.Now()
+	w.transportIdleAt = p.Endpoint.LastIdleAt()
 	w.replacedAt = never
 	w.reachedLimitAt = never
 	w.finished = make(chan struct{})
