@@ -36,7 +36,7 @@ func (s *simulation) checkCallbacks() {
 			s.expect(checkCallbacks, p.App.breach == "", "%s", p.App.breach)
 		}
 	}
-	if !s.setup.isOrdinary() || s.plan.isForged() {
+	if !s.setup.isOrdinary() {
 		return
 	}
 	for _, c := range s.calls {

@@ -24,7 +24,7 @@ func (s *simulation) connectsSubjects(c *call, seed *process, until time.Duratio
 
 // checkJoinListsSeeds checks when the caller of Join lists each of its seeds.
 func (s *simulation) checkJoinListsSeeds(c *call) {
-	if !c.hasJoinedAll() || !s.canHeal() || !s.setup.isLossless() || s.plan.isForged() {
+	if !c.hasJoinedAll() || !s.canHeal() || !s.setup.isLossless() || s.isForgedBy(c.to) {
 		return
 	}
 	for _, seed := range c.peers {
@@ -53,7 +53,7 @@ func (s *simulation) hasRecordOfEnd(p *process, at time.Duration) bool {
 // checkJoinMerges checks the member lists that advance has seen since a Join that has connected all
 // running processes, whether or not the nodes reconnect. The caller holds s.mu.
 func (s *simulation) checkJoinMerges() {
-	if !s.canHeal() || !s.setup.outlastsRetransmissions() || s.plan.isForged() {
+	if !s.canHeal() || !s.setup.outlastsRetransmissions() || s.isForgedBy(s.Net.Now()) {
 		return
 	}
 	for _, c := range s.callsOf(callJoin) {

@@ -60,3 +60,30 @@ func TestBroadcastMustArriveOnceCkitHasEmptiedItsQueue(t *testing.T) {
 		require.Equal(t, hasEmptied, verdict.Violation != nil)
 	}
 }
+
+func TestForgeryExcusesOnlyLaterEvents(t *testing.T) {
+	const plan = "Nodes=4 WriteInterval=500ms MessageInterval=1s LastWrites=1 LeaveTimeout=10s; " +
+		"stop At=2s Node=3 Exit=leave; stop At=8s Node=2 Exit=crash; forge-accusations At=25s For=1s Items=1"
+	verdict := verdictAfter(t, plan, checkLeaveCalm, func(s *simulation) {
+		leaves := s.callsOf(callLeave)
+		leaves[len(leaves)-1].err = errConnectionRefused // in a calm cluster, after the forgery
+		s.checkHistory()
+		for _, check := range []Check{
+			checkIncarnations, checkDetection, checkJoinListsSeed, checkReliableSucceeds, checkBroadcastSent,
+			checkLeaveBroadcasts, checkLeaveOrder, checkSettledKnows,
+		} {
+			require.NotNil(t, s.outcome.Verdicts[check], check)
+		}
+	})
+	require.Nil(t, verdict.Violation)
+}
+
+func TestReplayExcusesOnlyLateCopiesOfEarlierBroadcasts(t *testing.T) {
+	const plan = "Nodes=2 WriteInterval=100ms; replay At=8s For=1s Items=200"
+	verdict := verdictAfter(t, plan, checkBroadcastSent, func(s *simulation) {
+		s.checkHistory()
+		require.Nil(t, s.outcome.Verdicts[checkBroadcastEnds].Violation)
+		addLostBroadcast(s, s.writes[0])
+	})
+	require.NotNil(t, verdict.Violation)
+}

@@ -49,7 +49,13 @@ type fault struct {
 
 func (f *fault) affects(number int) bool { return f.number == number || f.number == everyNode }
 
-// history holds the faults of a run. All methods are safe for concurrent use.
+// stepRun is the time during which a step of the plan ran.
+type stepRun struct {
+	span
+	kind StepKind
+}
+
+// history holds the faults and the steps of a run. All methods are safe for concurrent use.
 type history struct {
 	now func() time.Duration
 
@@ -61,6 +67,7 @@ type history struct {
 
 	mu       sync.Mutex
 	faults   []*fault
+	steps    []*stepRun
 	healedAt []time.Duration // the times at which all member lists were seen to be right
 }
 
@@ -89,6 +96,28 @@ func (h *history) beginFault(class faultClass, numbers ...int) (end func()) {
 			}
 		}
 	}
+}
+
+// beginStep records that a step begins, and returns the function that records its end.
+func (h *history) beginStep(kind StepKind) (end func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	run := &stepRun{span{h.now(), never}, kind}
+	h.steps = append(h.steps, run)
+	return func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		run.to = h.now()
+	}
+}
+
+// hasStep reports whether a step of one of the kinds ran at some time within a span.
+func (h *history) hasStep(during span, kinds ...StepKind) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.steps, func(run *stepRun) bool {
+		return run.overlaps(during) && slices.Contains(kinds, run.kind)
+	})
 }
 
 // causesBackoff reports whether faults of a class can block a connection after they have ended.

@@ -192,6 +192,7 @@ func drawImport(d stepDrawer) Step {
 // runStep waits until a step is due, and runs it.
 func (s *simulation) runStep(st Step) {
 	time.Sleep(st.At)
+	defer s.history.beginStep(st.Kind)()
 	s.Logf("BEGIN %s", st)
 	kind, _ := stepKindNamed(st.Kind)
 	kind.run(s, st)
