@@ -99,7 +99,7 @@ func (d *delegate) receiveWrite(msg []byte) (w *write, isNew bool) {
 		return nil, false
 	}
 	if !bytes.Equal(msg, encode(tag, id, w.size)) {
-		d.recordBreach("gets a corrupted broadcast of %s", w)
+		d.recordCorruption("gets a corrupted broadcast of %s", w)
 	}
 	now := s.Net.Now()
 	d.replica.received.add(w, now)

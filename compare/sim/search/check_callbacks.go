@@ -16,6 +16,14 @@ func (a *app) recordBreach(format string, args ...any) {
 	}
 }
 
+// recordCorruption is like recordBreach for data that no node has sent. It does nothing once a step
+// has begun to corrupt packets on purpose.
+func (a *app) recordCorruption(format string, args ...any) {
+	if !a.sim.history.hasStep(span{0, a.sim.Net.Now()}, stepMutate) {
+		a.recordBreach(format, args...)
+	}
+}
+
 // beginCallback records a breach if the library calls the application after Shutdown.
 func (a *app) beginCallback(name string) {
 	a.sim.locked(func() {
@@ -27,9 +35,6 @@ func (a *app) beginCallback(name string) {
 
 // checkCallbacks checks the callbacks of all subjects.
 func (s *simulation) checkCallbacks() {
-	if s.plan.hasStep(stepMutate) { // corrupts messages on purpose
-		return
-	}
 	s.couldFail(checkCallbacks)
 	for _, p := range s.processes {
 		if s.isSubject(p) {

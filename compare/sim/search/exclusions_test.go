@@ -87,3 +87,14 @@ func TestReplayExcusesOnlyLateCopiesOfEarlierBroadcasts(t *testing.T) {
 	})
 	require.NotNil(t, verdict.Violation)
 }
+
+func TestMutationExcusesOnlyCorruptedData(t *testing.T) {
+	const plan = "Nodes=2 WriteInterval=100ms WriteSize=300; mutate At=2s For=1s Items=50"
+	verdict := verdictAfter(t, plan, checkCallbacks, func(s *simulation) {
+		s.checkCallbacks()
+		require.Nil(t, s.outcome.verdict(checkCallbacks).Violation)
+		time.Sleep(time.Second)
+		s.processes[0].App.beginCallback("NotifyMsg") // after Shutdown
+	})
+	require.NotNil(t, verdict.Violation)
+}

@@ -306,7 +306,7 @@ func (a *app) receiveMessage(msg []byte) bool {
 		c.numDeliveries++
 		c.deliveredAt = s.Net.Now()
 		if !bytes.Equal(msg, s.messageOf(c)) {
-			a.recordBreach("gets a corrupted message from %s", c)
+			a.recordCorruption("gets a corrupted message from %s", c)
 		}
 	})
 	a.work(s.setup.NotifyMsgDelay)
