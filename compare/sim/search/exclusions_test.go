@@ -98,3 +98,25 @@ func TestMutationExcusesOnlyCorruptedData(t *testing.T) {
 	})
 	require.NotNil(t, verdict.Violation)
 }
+
+func TestSlowApplicationExcusesOnlyWhileItsBacklogLasts(t *testing.T) {
+	const plan = "Nodes=2 WriteInterval=1s; outage For=1s; slow At=20s For=1s Delay=1s"
+	verdict := verdictAfter(t, plan, checkBroadcastSent, func(s *simulation) {
+		slowedAt := stepFaults(s)[1].from
+		require.False(t, s.delaysDelivery(span{0, slowedAt - 1}))
+		require.True(t, s.delaysDelivery(span{slowedAt + time.Minute, never}))
+		require.False(t, s.delaysDelivery(span{slowedAt + 2*time.Minute, never}))
+		addLostBroadcast(s, s.writes[8])
+	})
+	require.NotNil(t, verdict.Violation)
+}
+
+func TestFilterExcusesOnlyConcurrentLeaveInMixedCluster(t *testing.T) {
+	const plan = "Nodes=4 Mixed=v0.7.0 LastWrites=1; block-packets For=2s Node=1; " +
+		"stop At=1s Exit=leave; stop At=10s Node=2 Exit=leave; wait For=40s"
+	verdictAfter(t, plan, checkLeaveBroadcasts, func(s *simulation) {
+		leaves := s.callsOf(callLeave)
+		require.False(t, s.coversData(leaves[0]))
+		require.True(t, s.coversData(leaves[1]))
+	})
+}
