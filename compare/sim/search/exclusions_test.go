@@ -120,3 +120,18 @@ func TestFilterExcusesOnlyConcurrentLeaveInMixedCluster(t *testing.T) {
 		require.True(t, s.coversData(leaves[1]))
 	})
 }
+
+func TestReliableMustArriveLongBeforeReceiverStops(t *testing.T) {
+	for _, plan := range []string{
+		"Nodes=3 MessageInterval=1s EventDelay=1ms; stop At=35s Node=1 Exit=crash",
+		"Nodes=3 MessageInterval=1s; outage At=15s For=2s Node=1; stop At=16s Node=1 Exit=crash",
+	} {
+		verdict := verdictAfter(t, plan, checkReliableOnce, func(s *simulation) {
+			calls := s.callsOf(callReliable)
+			first := calls[slices.IndexFunc(calls, func(c *call) bool { return c.peers[0].Number == 1 })]
+			first.numDeliveries = 0
+			s.couldFail(checkReliableOnce)
+		})
+		require.NotNil(t, verdict.Violation, plan)
+	}
+}
