@@ -4,6 +4,7 @@ package search
 
 import (
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -134,4 +135,23 @@ func TestReliableMustArriveLongBeforeReceiverStops(t *testing.T) {
 		})
 		require.NotNil(t, verdict.Violation, plan)
 	}
+}
+
+func TestAddressReuseDoesNotExcuseEarlierProcess(t *testing.T) {
+	const reset = "Nodes=2 Host=ckit MessageInterval=1s; restart At=10s Node=1 Exit=crash"
+	verdict := verdictAfter(t, reset, checkReliableSucceeds, func(s *simulation) {
+		for _, c := range s.callsOf(callReliable) {
+			if c.peers[0] == s.processes[1] {
+				c.err = syscall.ECONNRESET
+			}
+		}
+	})
+	require.NotNil(t, verdict.Violation)
+
+	const report = "Nodes=2; restart Node=1 Exit=crash Return=moved; restart At=20s Node=1 Exit=crash"
+	verdict = verdictAfter(t, report, checkRestarts, func(s *simulation) {
+		moved := s.processes[2]
+		addReport(s, moved, moved.App.startedAt+15*time.Second)
+	})
+	require.NotNil(t, verdict.Violation)
 }
