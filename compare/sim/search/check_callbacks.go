@@ -45,11 +45,17 @@ func (s *simulation) checkCallbacks() {
 		return
 	}
 	for _, c := range s.calls {
-		// An earlier fault may have left a backlog of events, for which calls do not wait.
-		if c.err == nil && s.isSubject(c.caller) && s.history.isFaultless(span{0, c.to}) && c.to < c.caller.App.stoppedAt {
+		if c.err == nil && s.isSubject(c.caller) && c.to < c.caller.App.stoppedAt && s.mustAwaitEvents(c) {
 			s.checkEventsPrecede(c)
 		}
 	}
+}
+
+// mustAwaitEvents reports whether a call has to wait for its events. A fault can leave a backlog of
+// events, for which calls do not wait, until the events have made all member lists right again.
+func (s *simulation) mustAwaitEvents(c *call) bool {
+	sinceHealed := span{s.history.healedBefore(c.from), c.to}
+	return s.history.isFaultless(sinceHealed) && !s.isSlowedDown(c.span) && !s.isForgedBy(c.to)
 }
 
 // checkEventsPrecede checks that the events that a successful call causes come before its return,
@@ -58,7 +64,7 @@ func (s *simulation) checkEventsPrecede(c *call) {
 	a := c.caller.App
 	switch c.kind {
 	case callJoin:
-		isUncertain := func(seed *process) bool { return seed.App.life > 1 || !s.isMemberDuring(seed, c.span) }
+		isUncertain := func(seed *process) bool { return s.hasRecordOfEnd(seed, c.to) || !s.isMemberDuring(seed, c.span) }
 		isListed := func(seed *process) bool { return a.listsAt(seed, c.to) }
 		if !slices.ContainsFunc(c.peers, isUncertain) {
 			s.expect(checkCallbacks, slices.ContainsFunc(c.peers, isListed), "%s returns before NotifyJoin", c)

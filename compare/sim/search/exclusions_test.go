@@ -155,3 +155,29 @@ func TestAddressReuseDoesNotExcuseEarlierProcess(t *testing.T) {
 	})
 	require.NotNil(t, verdict.Violation)
 }
+
+func TestFaultExcusesNothingOnceListsAreRight(t *testing.T) {
+	t.Run("order of events", func(t *testing.T) {
+		verdict := verdictAfter(t, "Nodes=2; outage For=1s", checkCallbacks, func(s *simulation) {
+			leave := s.callsOf(callLeave)[0]
+			isLate := func(e event) bool { return e.at >= leave.from }
+			leave.caller.App.events = slices.DeleteFunc(leave.caller.App.events, isLate)
+		})
+		require.NotNil(t, verdict.Violation)
+	})
+	t.Run("settling", func(t *testing.T) {
+		const plan = "Nodes=2 Vetting=true WriteInterval=2s; reject-alives For=1s Share=0.5"
+		verdict := verdictAfter(t, plan, checkSettledKnows, func(s *simulation) {
+			calls := s.callsOf(callWaitSettled)
+			calls[len(calls)-1].lacking.writes = s.writes
+		})
+		require.NotNil(t, verdict.Violation)
+	})
+	t.Run("healing", func(t *testing.T) {
+		const plan = "Nodes=2 NoReconnect=true; outage For=40s; join At=41s"
+		verdictAfter(t, plan, checkCallbacks, func(s *simulation) {
+			require.False(t, s.mustHeal(stepFaults(s)[0].to))
+			require.True(t, s.mustHeal(s.stopBeganAt))
+		})
+	})
+}

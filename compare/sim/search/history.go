@@ -155,6 +155,16 @@ func (h *history) healedAfter(at time.Duration) time.Duration {
 	return never
 }
 
+// healedBefore returns when all member lists were last seen to be right before a time, or 0.
+func (h *history) healedBefore(at time.Duration) time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if i, _ := slices.BinarySearch(h.healedAt, at); i > 0 {
+		return h.healedAt[i-1]
+	}
+	return 0
+}
+
 // hasFault reports whether a fault for which matches returns true overlaps a span.
 func (h *history) hasFault(during span, matches func(*fault) bool) bool {
 	h.mu.Lock()

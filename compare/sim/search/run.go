@@ -222,7 +222,7 @@ func (s *simulation) awaitHealing(stableFor time.Duration) (took time.Duration, 
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mustHeal() {
+	if s.mustHeal(began) {
 		wrongAt := s.lastWrong.ofSubjectsAt
 		s.couldFailIf(checkHealing, !s.history.isFaultless(span{wrongAt - s.setup.minSuspicion(), wrongAt}))
 		s.expectWithin(checkHealing, max(0, wrongAt-began), bound, "healing (%s)", s.lastWrong.ofSubjects)
