@@ -24,13 +24,14 @@ func (s *simulation) connectsSubjects(c *call, seed *process, until time.Duratio
 
 // checkJoinListsSeeds checks when the caller of Join lists each of its seeds.
 func (s *simulation) checkJoinListsSeeds(c *call) {
-	if !c.hasJoinedAll() || !s.canHeal() || !s.setup.isLossless() || s.isForgedBy(c.to) {
+	if !c.hasJoinedAll() || !s.setup.isLossless() || s.isForgedBy(c.to) {
 		return
 	}
 	for _, seed := range c.peers {
 		listedAt := c.caller.App.listedAt(seed, c.to)
 		bound := s.seedBound(c.from)
-		if !s.connectsSubjects(c, seed, min(listedAt, c.to+bound)) {
+		until := min(listedAt, c.to+bound)
+		if !s.canHeal(until) || !s.connectsSubjects(c, seed, until) {
 			continue
 		}
 		switch {
@@ -53,7 +54,7 @@ func (s *simulation) hasRecordOfEnd(p *process, at time.Duration) bool {
 // checkJoinMerges checks the member lists that advance has seen since a Join that has connected all
 // running processes, whether or not the nodes reconnect. The caller holds s.mu.
 func (s *simulation) checkJoinMerges() {
-	if !s.canHeal() || !s.setup.outlastsRetransmissions() || s.isForgedBy(s.Net.Now()) {
+	if !s.canHeal(s.Net.Now()) || !s.setup.outlastsRetransmissions() || s.isForgedBy(s.Net.Now()) {
 		return
 	}
 	for _, c := range s.callsOf(callJoin) {

@@ -38,7 +38,7 @@ func (s *simulation) awaitIdle() {
 	var isStateSmall bool
 	s.locked(func() {
 		bound = s.idleBound()
-		isStateSmall = s.fitsInStream() && s.transferTime(s.Net.Now()) <= su.maxIdleTransfer()
+		isStateSmall = s.fitsInStream(s.Net.Now()) && s.transferTime(s.Net.Now()) <= su.maxIdleTransfer()
 	})
 	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || !isStateSmall || su.hasSlowTransport() {
 		return

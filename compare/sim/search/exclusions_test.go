@@ -181,3 +181,12 @@ func TestFaultExcusesNothingOnceListsAreRight(t *testing.T) {
 		})
 	})
 }
+
+func TestLargeStateDoesNotExcuseEarlierJoin(t *testing.T) {
+	const plan = "Nodes=2 Bandwidth=128000; import Items=15 Size=4000"
+	verdictAfter(t, plan, checkCallbacks, func(s *simulation) {
+		require.False(t, s.canHeal(s.Net.Now()))
+		s.checkHistory()
+		require.NotNil(t, s.outcome.Verdicts[checkJoinListsSeed])
+	})
+}
