@@ -190,3 +190,16 @@ func TestLargeStateDoesNotExcuseEarlierJoin(t *testing.T) {
 		require.NotNil(t, s.outcome.Verdicts[checkJoinListsSeed])
 	})
 }
+
+func TestBroadcastMustArriveOnceNotifyMsgHasCaughtUp(t *testing.T) {
+	const plan = "Nodes=2 WriteInterval=200ms NotifyMsgDelay=20ms; outage At=5s For=100ms"
+	verdict := verdictAfter(t, plan, checkBroadcastSent, func(s *simulation) {
+		writeAfterOutage := func(delay time.Duration) *write {
+			at := stepFaults(s)[0].to + delay
+			return s.writes[slices.IndexFunc(s.writes, func(w *write) bool { return w.at > at })]
+		}
+		require.True(t, s.mayHaveBacklog(writeAfterOutage(0)))
+		addLostBroadcast(s, writeAfterOutage(5*time.Second))
+	})
+	require.NotNil(t, verdict.Violation)
+}
