@@ -203,3 +203,25 @@ func TestBroadcastMustArriveOnceNotifyMsgHasCaughtUp(t *testing.T) {
 	})
 	require.NotNil(t, verdict.Violation)
 }
+
+func TestClusterStopExcusesLostBroadcastOnlyIfSlowRecipientFailsToLeave(t *testing.T) {
+	for _, test := range []struct {
+		setup     string
+		err       error
+		isExcused bool
+	}{
+		{"NotifyMsgDelay=2ms", errConnectionRefused, true},
+		{"NotifyMsgDelay=2ms", nil, false},
+		{"EventDelay=2ms", errConnectionRefused, false},
+	} {
+		plan := "Nodes=3 LastWrites=1 StopSpread=10s " + test.setup
+		verdict := verdictAfter(t, plan, checkLeaveBroadcasts, func(s *simulation) {
+			leaves := s.callsOf(callClusterStop)
+			leaves[len(leaves)-1].err = test.err
+			for _, p := range s.processes {
+				delete(p.App.replica.held, leaves[0].lastWrites[0].key)
+			}
+		})
+		require.Equal(t, test.isExcused, verdict.Violation == nil, "%+v", test)
+	}
+}
