@@ -30,7 +30,9 @@ func (r *passResult) findOutsiders(given *checkedNode) (outsiders []string) {
 		return nil
 	}
 	for _, at := range given.hostAddrs {
-		if isSameFamily(at, given.hostAddrs[first]) && !r.accountsFor(at) {
+		// If no member is listed, nothing else accounts for the address that has returned the list.
+		isOwn := r.numMembers == 0 && given.list != nil && at.String() == given.addr
+		if isSameFamily(at, given.hostAddrs[first]) && !isOwn && !r.accountsFor(at) {
 			outsiders = append(outsiders, at.String())
 		}
 	}
