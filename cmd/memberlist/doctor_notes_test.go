@@ -21,3 +21,18 @@ func TestDoctorDoesNotSuggestAddressOfLastLeaver(t *testing.T) {
 	require.Equal(t, exitOK, status, out)
 	require.NotContains(t, out, "also has the address")
 }
+
+func TestDoctorDoesNotAskForAddressThatWasGiven(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		nodes := n.startCluster([]string{"a", "b", "c"}, withoutReconnecting)
+		addr := addrOf(nodes[2])
+		require.NoError(t, nodes[2].Shutdown())
+		time.Sleep(2 * time.Minute)
+		out, _, _ := n.runCLI("doctor", addrOf(nodes[0]))
+		require.Contains(t, out, "add its address")
+		out, _, _ = n.runCLI("doctor", addrOf(nodes[0]), addr)
+		require.Contains(t, out, "c is no longer in the member lists")
+		require.Contains(t, out, "last seen at "+addr)
+		require.NotContains(t, out, "add its address")
+	})
+}

@@ -24,6 +24,7 @@ type droppedMember struct {
 	by       []string       // the members that have dropped it
 	age      time.Duration  // how long ago it was first declared dead
 	responds bool           // it acked a ping
+	isGiven  bool           // its last address is on the command line
 }
 
 // droppedMembers returns the members that were dropped within lostWindow. It omits a member that does
@@ -42,6 +43,7 @@ func droppedMembers(h *history.History, pass *passResult) (dropped []droppedMemb
 		name := death.Name
 		m := droppedMember{name: name, age: death.Age}
 		m.addr, _ = netip.ParseAddrPort(death.Addr)
+		m.isGiven = slices.ContainsFunc(pass.given, func(p *checkedNode) bool { return p.addr == m.addr.String() })
 		isListed := false
 		for _, p := range listers {
 			m.responds = m.responds || (p.node.Name == name && !p.noAck)

@@ -37,12 +37,14 @@ func (o *Observations) notes() []string {
 func droppedNote(dropped []droppedMember, pool *serf.Pool) string {
 	var names, addrs []string
 	youngest := lostWindow
+	areAllGiven := true
 	for _, m := range dropped {
 		if m.responds {
 			continue
 		}
 		names = append(names, m.name)
 		youngest = min(youngest, m.age)
+		areAllGiven = areAllGiven && m.isGiven
 		if m.addr.IsValid() {
 			addrs = append(addrs, text.Quote(m.addr.String()))
 		}
@@ -54,10 +56,13 @@ func droppedNote(dropped []droppedMember, pool *serf.Pool) string {
 	if len(addrs) > 0 {
 		lastSeenAt = " (last seen at " + text.JoinNames(addrs) + ")"
 	}
-	const format = "%s {is|are} no longer in the member lists; {it was|the last of them was} declared dead %s ago. " +
-		"If {it|they} should still be running, " +
-		"add {its address|their addresses}%s to this command to check for a partition. " +
-		"This note can persist for %s after the death."
+	nextStep := "If {it|they} should still be running, " +
+		"add {its address|their addresses}%s to this command to check for a partition. "
+	if areAllGiven {
+		nextStep = "This command has checked {its address|their addresses}%s. "
+	}
+	format := "%s {is|are} no longer in the member lists; {it was|the last of them was} declared dead %s ago. " +
+		nextStep + "This note can persist for %s after the death."
 	note := fmt.Sprintf(text.Inflect(format, names),
 		text.JoinNames(names), text.Duration(roundAge(youngest)), lastSeenAt, text.Duration(lostWindow))
 	if pool != nil {
