@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -14,22 +13,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sys/unix"
 )
 
 // typeIntoShell runs an interactive shell in dir, types the lines and then exit, and returns what
 // the terminal has shown. The test binary is in the shell's PATH as memberlist.
 func typeIntoShell(t *testing.T, shell []string, dir string, lines ...string) string {
 	t.Helper()
-	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	skipIfUnavailable(t, "a pseudoterminal", err)
-	defer screen.Close()
-	require.NoError(t, unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0))
-	number, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
-	require.NoError(t, err)
-	terminal, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	require.NoError(t, err)
-	defer terminal.Close()
+	screen, terminal := openPseudoterminal(t)
 
 	self, err := os.Executable()
 	require.NoError(t, err)

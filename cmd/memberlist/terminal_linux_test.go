@@ -15,19 +15,27 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
+// openPseudoterminal returns both ends of a new pseudoterminal: the screen shows what a program
+// writes to the terminal.
+func openPseudoterminal(t *testing.T) (screen, terminal *os.File) {
+	t.Helper()
+	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	skipIfUnavailable(t, "a pseudoterminal", err)
+	t.Cleanup(func() { screen.Close() })
+	require.NoError(t, unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0))
+	number, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
+	require.NoError(t, err)
+	terminal, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	require.NoError(t, err)
+	t.Cleanup(func() { terminal.Close() })
+	return screen, terminal
+}
+
 // On a terminal, watch repeatedly redraws a colored table. TestAgentAndWatch covers the line output
 // that it uses otherwise. The table and the count omit a claimant.
 func TestWatchOnATerminal(t *testing.T) {
 	t.Parallel()
-	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	skipIfUnavailable(t, "a pseudoterminal", err)
-	defer screen.Close()
-	require.NoError(t, unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0))
-	number, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
-	require.NoError(t, err)
-	terminal, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	require.NoError(t, err)
-	defer terminal.Close()
+	screen, terminal := openPseudoterminal(t)
 
 	patient := func(cfg *memberlist.Config) { cfg.ProbeTimeout, cfg.PushPullInterval = generousTimeout, time.Hour }
 	a := startNode(t, "a", patient)
