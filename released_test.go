@@ -82,7 +82,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		time.Sleep(time.Second)
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
-		requireReleased(t, "c1d6de20/status-fields", found)
+		requireReleased(t, "cc1f91f5/status-fields", found)
 	})
 }
 
@@ -102,7 +102,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
-		requireReleased(t, "c1d6de20/metrics", found)
+		requireReleased(t, "cc1f91f5/metrics", found)
 	})
 }
 
@@ -121,7 +121,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		}
 		found[row.kind+" | "+text] = true
 	}
-	requireReleased(t, "c1d6de20/log-lines", found)
+	requireReleased(t, "cc1f91f5/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.

@@ -52,6 +52,7 @@ var releases = []string{
 	"dbfa4b2da98258c77cc77249fd0727ccc13cb750",
 	"b2a910c3df9667280056d5195380afe0b43907e8",
 	"0939328dae7f5277f14c12fe0a7195a28c40aaa2",
+	"c1d6de20ffd45a043a1e9ba508114c881e14eb24",
 	lastRelease,
 }
 
