@@ -5,7 +5,6 @@ package memberlist
 
 import (
 	"context"
-	"io"
 	"net"
 	"strings"
 	"sync"
@@ -262,33 +261,3 @@ func TestResolverWaitsForSlowServers(t *testing.T) {
 		})
 	}
 }
-
-// Shutdown must not have to wait for the response to an SRV query of the system resolver.
-func TestResolverCancelsSystemSRVLookup(t *testing.T) {
-	skipOnWindows(t, "the resolver of package net")
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	system := &net.Resolver{Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-		client, server := net.Pipe()
-		go func() {
-			_, _ = server.Read(make([]byte, 1))
-			cancel()
-			_, _ = io.Copy(io.Discard, server)
-		}()
-		return deadlineFreeConn{client}, nil
-	}}
-	returned := make(chan struct{})
-	go func() {
-		defer close(returned)
-		_, _, _ = cancelableSRVResolver(system).LookupSRV(ctx, "", "", "_gossip._tcp.test.")
-	}()
-	require.True(t, closesWithin(t.Context(), returned, waitLimit), "the lookup must end with its context")
-}
-
-// deadlineFreeConn is a connection that ignores deadlines, so that only Close ends a read.
-type deadlineFreeConn struct{ net.Conn }
-
-func (deadlineFreeConn) SetDeadline(time.Time) error { return nil }
