@@ -50,14 +50,20 @@ type node struct {
 	members []string // the latest response
 }
 
-// startCluster returns a cluster that has formed and then run for a while. The network has
-// numSpareHosts further hosts, to which nodes can move.
-func startCluster(t *testing.T, program string, size, numSpareHosts int) *cluster {
-	hosts, err := kernel.NewHosts(size + numSpareHosts)
+// newCluster returns a cluster without nodes, on a network of numHosts hosts.
+func newCluster(t *testing.T, program string, numHosts int) *cluster {
+	hosts, err := kernel.NewHosts(numHosts)
 	require.NoError(t, err)
 	t.Cleanup(hosts.Close)
 	c := &cluster{t: t, program: program, hosts: hosts}
 	t.Cleanup(c.saveLogs)
+	return c
+}
+
+// startCluster returns a cluster that has formed and then run for a while. The network has
+// numSpareHosts further hosts, to which nodes can move.
+func startCluster(t *testing.T, program string, size, numSpareHosts int) *cluster {
+	c := newCluster(t, program, size+numSpareHosts)
 	for i := range size {
 		time.Sleep(rand.N(2 * probeInterval / time.Duration(size))) // spreads the nodes' timers
 		c.startNode(fmt.Sprintf("node-%d", i))
@@ -72,13 +78,16 @@ func startCluster(t *testing.T, program string, size, numSpareHosts int) *cluste
 	return c
 }
 
-// startNode starts a node on an unused host. The node joins at the next call of announcePeers.
-func (c *cluster) startNode(name string) {
+// startNode starts a node on an unused host, with further environment variables in the form
+// NAME=value. The node joins at the next call of announcePeers.
+func (c *cluster) startNode(name string, variables ...string) {
 	host := len(c.started)
 	n := &node{name: name, host: host, addr: c.hosts.IP(host) + ":7946"}
 	// Linux can share the CPUs equally among sessions, regardless of nice values. In a single session,
 	// hundreds of nodes would together get only as much CPU time as any other busy program.
-	n.Process = child.Start(c.t, "ip", "netns", "exec", c.hosts.Namespace(host), "setsid", c.program, name, n.addr)
+	command := slices.Concat(
+		[]string{"netns", "exec", c.hosts.Namespace(host), "setsid", "env"}, variables, []string{c.program, name, n.addr})
+	n.Process = child.Start(c.t, "ip", command...)
 	c.query(n, agent.Request{}) // waits until the node listens
 	c.nodes = append(c.nodes, n)
 	c.started = append(c.started, n)

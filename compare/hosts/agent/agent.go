@@ -24,10 +24,22 @@ type Node interface {
 	Stop() error
 }
 
-// Request is a line of the standard input. The response is the result of Members.
+// Store is a Node that replicates a set of keys.
+type Store interface {
+	// Write adds a key.
+	Write(key string) error
+
+	// Keys returns the keys that the local replica has.
+	Keys() ([]string, error)
+}
+
+// Request is a line of the standard input. The response is the result of Members, unless the
+// request sets ListKeys or Stop.
 type Request struct {
-	Peers []string // if not empty, the argument for SetPeers
-	Stop  bool     // stop the node and exit, without a response
+	Peers    []string // if not empty, the argument for SetPeers
+	Write    string   // if not empty, the argument for Store.Write, which precedes a stop
+	ListKeys bool     // respond with the result of Store.Keys
+	Stop     bool     // stop the node and exit, without a response
 }
 
 // The environment variables that configure a node.
@@ -38,6 +50,12 @@ const (
 	// PEMVariable, if set, enables TLS. It names a file with a self-signed certificate for TLSName,
 	// and the private key.
 	PEMVariable = "NODE_PEM_FILE"
+
+	// ZoneVariable, if set, enables dskit's zone-aware routing, and holds the node's zone.
+	ZoneVariable = "NODE_ZONE"
+
+	// RoleVariable holds the node's role in its zone: "bridge" or "member".
+	RoleVariable = "NODE_ROLE"
 )
 
 // TLSName is the name in the certificate that all nodes share.
@@ -75,17 +93,34 @@ func run(start StartFunc) error {
 		if err := json.Unmarshal(lines.Bytes(), &request); err != nil {
 			return err
 		}
-		if request.Stop {
-			return node.Stop()
-		}
-		if len(request.Peers) > 0 {
-			if err := node.SetPeers(request.Peers); err != nil {
+		if request.Write != "" {
+			if err := node.(Store).Write(request.Write); err != nil {
 				return err
 			}
 		}
-		if err := json.NewEncoder(os.Stdout).Encode(node.Members()); err != nil {
+		if request.Stop {
+			return node.Stop()
+		}
+		response, err := respond(node, request)
+		if err != nil {
+			return err
+		}
+		if err := json.NewEncoder(os.Stdout).Encode(response); err != nil {
 			return err
 		}
 	}
 	return lines.Err()
+}
+
+// respond returns the response to a request that does not stop the node.
+func respond(node Node, request Request) ([]string, error) {
+	if len(request.Peers) > 0 {
+		if err := node.SetPeers(request.Peers); err != nil {
+			return nil, err
+		}
+	}
+	if request.ListKeys {
+		return node.(Store).Keys()
+	}
+	return node.Members(), nil
 }

@@ -24,7 +24,10 @@ import (
 	"github.com/memberlist/memberlist/compare/hosts/agent"
 )
 
-const heartbeatInterval = 5 * time.Second
+const (
+	heartbeatInterval = 5 * time.Second
+	ringKey           = "ring" // dskit's key for the value with all heartbeats
+)
 
 func main() { agent.Main(start) }
 
@@ -45,6 +48,11 @@ func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, err
 		config.TCPTransport.TLSEnabled = true
 		config.TCPTransport.TLS = tls.ClientConfig{CertPath: pem, KeyPath: pem, CAPath: pem, ServerName: agent.TLSName}
 	}
+	if zone := os.Getenv(agent.ZoneVariable); zone != "" {
+		config.ZoneAwareRouting = memberlist.ZoneAwareRoutingConfig{
+			Enabled: true, Zone: zone, Role: os.Getenv(agent.RoleVariable),
+		}
+	}
 	config.Codecs = []codec.Codec{heartbeatCodec{}}
 	service := memberlist.NewKVInitService(&config, logger, nil, prometheus.NewRegistry())
 	store, err := service.GetMemberlistKV()
@@ -54,21 +62,34 @@ func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, err
 	if err := store.AwaitRunning(context.Background()); err != nil {
 		return nil, err
 	}
-	go writeHeartbeats(store, name, logger)
 	addrs := template.Must(template.New("addrs").Parse("{{range .SortedMembers}}{{.Address}} {{end}}"))
-	return &node{store: store, status: memberlist.NewHTTPStatusHandler(service, addrs)}, nil
+	n := &node{store: store, status: memberlist.NewHTTPStatusHandler(service, addrs)}
+	go n.writeHeartbeats(name, logger)
+	return n, nil
 }
 
-func writeHeartbeats(store *memberlist.KV, name string, logger log.Logger) {
+func (n *node) writeHeartbeats(name string, logger log.Logger) {
 	time.Sleep(rand.N(heartbeatInterval))
-	for now := range time.Tick(heartbeatInterval) {
-		update := func(any) (value any, retry bool, err error) {
-			return heartbeats{name: now.Unix()}, true, nil
-		}
-		if err := store.CAS(context.Background(), "ring", heartbeatCodec{}, update); err != nil {
+	for range time.Tick(heartbeatInterval) {
+		if err := n.Write(name); err != nil {
 			level.Error(logger).Log("msg", "writing the heartbeat failed", "err", err)
 		}
 	}
+}
+
+// Write stores a heartbeat under the given name.
+func (n *node) Write(name string) error {
+	update := func(any) (value any, retry bool, err error) {
+		return heartbeats{name: time.Now().Unix()}, true, nil
+	}
+	return n.store.CAS(context.Background(), ringKey, heartbeatCodec{}, update)
+}
+
+// Keys returns the names that have a heartbeat.
+func (n *node) Keys() ([]string, error) {
+	value, err := n.store.Get(ringKey, heartbeatCodec{})
+	ring, _ := value.(heartbeats) // nil before the first heartbeat
+	return ring.MergeContent(), err
 }
 
 // SetPeers joins only once, because dskit does not rejoin by default.
