@@ -207,7 +207,7 @@ func (s *slowLookups) lookupIPs(ctx context.Context, _, _ string) ([]netip.Addr,
 	return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 }
 
-// withSeeds sets the seeds, and the RejoinInterval of docs/deployment.md.
+// withSeeds sets the seeds, and the RejoinInterval of docs/kubernetes.md.
 func withSeeds(seeds ...string) func(*Config) {
 	return func(cfg *Config) { cfg.Seeds, cfg.RejoinInterval = seeds, 5*time.Second }
 }

@@ -1,5 +1,5 @@
 # The key-value store on Kubernetes. Three pods find each other by the DNS name of a headless
-# service. docs/deployment.md explains this file. Use "kubectl apply --server-side", because a
+# service. docs/kubernetes.md explains this file. Use "kubectl apply --server-side", because a
 # client-side apply confuses the UDP and TCP ports that have the same number.
 apiVersion: v1
 kind: Service

@@ -291,7 +291,7 @@ func runPods(t *testing.T, ips []string) {
 
 // Every YAML excerpt in the guide appears in the manifest.
 func TestKubernetesGuideQuotesTheManifest(t *testing.T) {
-	page, err := os.ReadFile("../../docs/deployment.md")
+	page, err := os.ReadFile("../../docs/kubernetes.md")
 	require.NoError(t, err)
 	content, err := os.ReadFile("kubernetes.yaml")
 	require.NoError(t, err)

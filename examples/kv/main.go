@@ -22,7 +22,7 @@
 // -peers if dead nodes never return, as in a Kubernetes Deployment. With -tls, the nodes use TLS.
 // The certificates and the keys in -keys can be replaced while the node runs.
 //
-// docs/deployment.md shows how to run the store on Kubernetes.
+// docs/kubernetes.md shows how to run the store on Kubernetes.
 package main
 
 import (
