@@ -27,6 +27,6 @@ func updateCosts(costs string, files []resultFile) (string, error) {
 	}
 	f := files[slices.IndexFunc(files, func(f resultFile) bool { return f.spec.name == busyFile })]
 	rows := append([][]string{f.tables[0].header}, f.tables[0].rows...)
-	generated := fmt.Sprintf("%s\n%s\n", report.Table(1, rows...), wrap(f.describe(provenance{})))
+	generated := fmt.Sprintf("%s\n%s\n", report.Table(1, rows...), wrap(f.describe(sharedProvenance{})))
 	return costs[:m[2]] + generated + costs[m[3]:], nil
 }

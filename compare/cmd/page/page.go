@@ -47,8 +47,8 @@ type rowSelector struct{ label, pattern string }
 func renderPage(files []resultFile, sections []section) (string, error) {
 	var b strings.Builder
 	b.WriteString("# Measurements\n")
-	shared := sharedProvenance(files)
-	fmt.Fprintf(&b, "\n%s\n\n%s\n", wrap(intro), wrap(shared.describeAll()))
+	shared := findSharedProvenance(files)
+	fmt.Fprintf(&b, "\n%s\n\n%s\n", wrap(intro), wrap(shared.describe()))
 	for _, f := range files {
 		if f.spec.name == busyFile {
 			continue // costs.md shows its table and its provenance
@@ -85,39 +85,52 @@ func renderPage(files []resultFile, sections []section) (string, error) {
 	return b.String(), nil
 }
 
-// sharedProvenance returns the commit and the platform, each only if it is the same in all files.
-func sharedProvenance(files []resultFile) provenance {
-	shared := provenance{commit: files[0].commit, platform: files[0].platform}
+// sharedProvenance is what the page states once, above all tables.
+type sharedProvenance struct {
+	commit           string // empty unless all files were recorded at the same commit
+	platform         string // the platform of the largest number of files
+	hasOtherPlatform bool   // some file was recorded on another platform
+}
+
+// findSharedProvenance returns what the files have in common. Of platforms that are equally
+// frequent, it chooses the first.
+func findSharedProvenance(files []resultFile) sharedProvenance {
+	numFiles := make(map[string]int) // by platform
+	for _, f := range files {
+		numFiles[f.platform]++
+	}
+	shared := sharedProvenance{commit: files[0].commit, hasOtherPlatform: len(numFiles) > 1}
 	for _, f := range files {
 		if f.commit != shared.commit {
 			shared.commit = ""
 		}
-		if f.platform != shared.platform {
-			shared.platform = ""
+		if numFiles[f.platform] > numFiles[shared.platform] {
+			shared.platform = f.platform
 		}
 	}
 	return shared
 }
 
-// describeAll returns the sentence that states a shared provenance.
-func (p provenance) describeAll() string {
+// describe returns the sentence that states the shared provenance.
+func (s sharedProvenance) describe() string {
 	text := "The tables were recorded at different commits"
-	if p.commit != "" {
-		text = "All tables were recorded at commit " + p.commit
+	if s.commit != "" {
+		text = "All tables were recorded at commit " + s.commit
 	}
-	if p.platform != "" {
-		text += ", with " + p.platform
+	text += ", with " + s.platform
+	if s.hasOtherPlatform {
+		text += ", unless the line below a table names another platform"
 	}
 	return text + "."
 }
 
-// describe returns the line below a table. It omits what is shared by all tables.
-func (p provenance) describe(shared provenance) string {
+// describe returns the line below a table. It omits what the page has stated for all tables.
+func (p provenance) describe(shared sharedProvenance) string {
 	text := "Made by `" + p.command + "`"
-	if shared.commit == "" {
+	if p.commit != shared.commit {
 		text += " at commit " + p.commit
 	}
-	if shared.platform == "" {
+	if p.platform != shared.platform {
 		text += ", with " + p.platform
 	}
 	return text + ". " + p.remarks

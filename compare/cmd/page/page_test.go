@@ -249,6 +249,24 @@ func TestPageNamesACommitOnceOnlyIfAllTablesShareIt(t *testing.T) {
 	require.Regexp(t, `(?s)## scale.txt.*at commit abc123\..*## idle.txt.*at commit def456\.`, page)
 }
 
+func TestPageNamesTheUsualPlatformOnceAndAnExceptionAtItsTable(t *testing.T) {
+	headers := map[string]string{"scale.txt": scaleHeader, "idle.txt": idleHeader, "hostile.txt": hostileHeader}
+	for exception := range headers {
+		texts := make(map[string]string)
+		for name, header := range headers {
+			texts[name] = madeAt("abc") + header
+		}
+		texts[exception] = strings.Replace(texts[exception], "Chip", "Rare", 1)
+		page, err := pageFor(texts)
+		require.NoError(t, err)
+		page = strings.Join(strings.Fields(page), " ")
+		require.Regexp(t, `^# [^|]* on Chip, 2 cores, linux/amd64, unless [^#]*## `, page)
+		require.Regexp(t, "## "+exception+`[^#]*, with Go 1.26.8 on Rare, `, page)
+		require.Equal(t, 1, strings.Count(page, "Chip"))
+		require.Equal(t, 1, strings.Count(page, "Rare"))
+	}
+}
+
 func TestPageShowsARepeatedResultOnlyIfTheOriginalIsNotWorse(t *testing.T) {
 	const frontier = frontierHeader + `
 | v0.7.0, SuspicionMult 4, ProbeInterval 1s | 1 | 1 | 0 | 0 | 80 |
