@@ -55,8 +55,11 @@ const (
 	serfReconnectInterval = 30 * time.Second
 	coordinateSize        = 132 // approximate size of the network coordinate in Serf's acks
 
-	rejoinInterval = time.Minute
-	maxRejoinPeers = 5
+	// CkitRejoinInterval is the time between two calls to Join in ckit's rejoin loop.
+	CkitRejoinInterval = time.Minute
+
+	// MaxCkitRejoinPeers limits the number of addresses in each of those calls.
+	MaxCkitRejoinPeers = 5
 
 	heartbeatInterval = 5 * time.Second
 )
@@ -158,9 +161,9 @@ func embedInCkit(h host, o *node.Options) task {
 			return
 		}
 		rng.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
-		h.Join(peers[:min(len(peers), maxRejoinPeers)]...)
+		h.Join(peers[:min(len(peers), MaxCkitRejoinPeers)]...)
 	}
-	return task{rejoinInterval, rejoin}
+	return task{CkitRejoinInterval, rejoin}
 }
 
 // hashRing models a ring in dskit's key-value store. Each node broadcasts its own heartbeats, and

@@ -54,7 +54,8 @@ func (s *simulation) hasRecordOfEnd(p *process, at time.Duration) bool {
 // checkJoinMerges checks the member lists that advance has seen since a Join that has connected all
 // running processes, whether or not the nodes reconnect. The caller holds s.mu.
 func (s *simulation) checkJoinMerges() {
-	if !s.canHeal(s.Net.Now()) || !s.setup.outlastsRetransmissions() || s.isForgedBy(s.Net.Now()) {
+	now := s.Net.Now()
+	if !s.canHeal(now) || !s.hasSustainableRejoinLoop() || !s.setup.outlastsRetransmissions() || s.isForgedBy(now) {
 		return
 	}
 	for _, c := range s.callsOf(callJoin) {

@@ -109,6 +109,7 @@ func (s *simulation) recover() bool {
 
 	s.mu.Lock()
 	bound, isPromised := s.convergenceBound()
+	isPromised = isPromised && s.hasSustainableRejoinLoop()
 	s.mu.Unlock()
 	healedAt := began + took
 	for equalAt() == never && s.Net.Now() <= healedAt+bound && s.mayWait(began) {
