@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -289,7 +290,8 @@ func runPods(t *testing.T, ips []string) {
 	}
 }
 
-// Every YAML excerpt in the guide appears in the manifest.
+// Every YAML excerpt in the guide appears in the manifest, except for Prometheus's job, which must
+// select a label and a port of the manifest.
 func TestKubernetesGuideQuotesTheManifest(t *testing.T) {
 	page, err := os.ReadFile("../../docs/kubernetes.md")
 	require.NoError(t, err)
@@ -299,6 +301,11 @@ func TestKubernetesGuideQuotesTheManifest(t *testing.T) {
 	require.NotEmpty(t, quotes)
 	for _, rest := range quotes {
 		quote, _, _ := strings.Cut(rest, "```")
+		if selector := regexp.MustCompile(`regex: (\w+);(\w+)\n`).FindStringSubmatch(quote); selector != nil {
+			require.Contains(t, string(content), "app: "+selector[1]+"\n")
+			require.Contains(t, string(content), "- name: "+selector[2]+"\n")
+			continue
+		}
 		require.Contains(t, string(content), quote)
 	}
 }
