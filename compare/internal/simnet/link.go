@@ -80,6 +80,19 @@ func (c *crossing) fire(n *Network, now time.Duration) {
 	n.schedule(l.enqueue(now, later[0].size), later[0])
 }
 
+// dropHeld drops the segments for a stream that still wait for their turn. They stand for the
+// sender's buffer, which a reset empties.
+func (l *link) dropHeld(to *stream) {
+	later := l.held[to]
+	if len(later) == 0 {
+		return
+	}
+	for _, c := range later {
+		l.drainedAt -= l.timeFor(c.size)
+	}
+	l.held[to] = nil // one segment is still in the queue
+}
+
 // SetBandwidth replaces Conditions.Bandwidth for the endpoint's link. It must be called before
 // anything is sent.
 func (e *Endpoint) SetBandwidth(bitsPerSecond int) {

@@ -203,6 +203,8 @@ func (g *segment) fire(n *Network, now time.Duration) {
 		g.retransmit(n, now)
 	case g.to.closed || g.to.err != nil:
 		g.to.peer.discard(g.to)
+		from.uplink.dropHeld(g.to)
+		to.downlink.dropHeld(g.to)
 	case g.tries == arrived && to.processor != nil:
 		g.tries = handled
 		n.schedule(to.reserveCPU(now, false), g)
