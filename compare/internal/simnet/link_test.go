@@ -68,23 +68,29 @@ func TestFairLinkLetsShortStreamOvertake(t *testing.T) {
 	}
 }
 
-func TestFairLinkDropsDataForClosedStream(t *testing.T) {
+func TestFairLinkDropsDataForClosedStreamUnlessMultiplexed(t *testing.T) {
 	const size = 30_000 // would take three seconds
-	synctest.Test(t, func(t *testing.T) {
-		n := NewNetwork(Conditions{FairLinks: true}, 1)
-		defer n.Close()
-		fast, slow := n.Listen(n.NewAddr()), n.Listen(n.NewAddr())
-		slow.SetBandwidth(80_000)
-		conn, err := fast.Dial(slow.Addr().String(), time.Second)
-		require.NoError(t, err)
-		_, err = conn.Write(make([]byte, size))
-		require.NoError(t, err)
-		accepted := <-slow.Streams()
-		_, err = io.CopyN(io.Discard, accepted, 1)
-		require.NoError(t, err)
-		require.NoError(t, accepted.Close())
-		time.Sleep(time.Second)
-		slow.TakePeakBacklog() // starts a new period
-		require.Zero(t, slow.TakePeakBacklog())
-	})
+	for _, isMultiplexed := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			n := NewNetwork(Conditions{FairLinks: true}, 1)
+			defer n.Close()
+			fast, slow := n.Listen(n.NewAddr()), n.Listen(n.NewAddr())
+			slow.SetBandwidth(80_000)
+			conn, err := fast.Dial(slow.Addr().String(), time.Second)
+			require.NoError(t, err)
+			accepted := <-slow.Streams()
+			if isMultiplexed {
+				conn = conn.(*stream).openSibling()
+				accepted = <-slow.Streams()
+			}
+			_, err = conn.Write(make([]byte, size))
+			require.NoError(t, err)
+			_, err = io.CopyN(io.Discard, accepted, 1)
+			require.NoError(t, err)
+			require.NoError(t, accepted.Close())
+			time.Sleep(time.Second)
+			slow.TakePeakBacklog() // starts a new period
+			require.Equal(t, isMultiplexed, slow.TakePeakBacklog() > 0)
+		})
+	}
 }

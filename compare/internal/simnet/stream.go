@@ -34,6 +34,7 @@ type stream struct {
 	changed       *sync.Cond // uses net.mu; wakes blocked readers and writers
 	incoming      bool
 	written       bool // a call to Write has been completed
+	isMultiplexed bool // the stream shares a connection, whose buffer outlasts the stream's reset
 
 	nextOut     int              // number of the next segment to send
 	outstanding int              // bytes sent that the peer has not read yet
@@ -154,7 +155,10 @@ func (s *stream) openSibling() net.Conn {
 	}
 	h := &handshake{from: s.local, result: make(chan dialResult, 1)}
 	h.complete(s.net, s.remote, s.net.Now())
-	return (<-h.result).conn
+	sibling := (<-h.result).conn.(*stream)
+	sibling.isMultiplexed = true
+	sibling.peer.isMultiplexed = true
+	return sibling
 }
 
 // streamArrival is the event in which a new stream reaches the listening host.
@@ -203,8 +207,10 @@ func (g *segment) fire(n *Network, now time.Duration) {
 		g.retransmit(n, now)
 	case g.to.closed || g.to.err != nil:
 		g.to.peer.discard(g.to)
-		from.uplink.dropHeld(g.to)
-		to.downlink.dropHeld(g.to)
+		if !g.to.isMultiplexed {
+			from.uplink.dropHeld(g.to)
+			to.downlink.dropHeld(g.to)
+		}
 	case g.tries == arrived && to.processor != nil:
 		g.tries = handled
 		n.schedule(to.reserveCPU(now, false), g)
