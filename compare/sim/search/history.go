@@ -55,6 +55,12 @@ type stepRun struct {
 	kind StepKind
 }
 
+// partition is the time during which some nodes were separated from all others.
+type partition struct {
+	span
+	numbers []int
+}
+
 // history holds the faults and the steps of a run. All methods are safe for concurrent use.
 type history struct {
 	now func() time.Duration
@@ -65,10 +71,11 @@ type history struct {
 	// whole wait again.
 	hasLastingConnections bool
 
-	mu       sync.Mutex
-	faults   []*fault
-	steps    []*stepRun
-	healedAt []time.Duration // the times at which all member lists were seen to be right
+	mu         sync.Mutex
+	faults     []*fault
+	steps      []*stepRun
+	partitions []*partition
+	healedAt   []time.Duration // the times at which all member lists were seen to be right
 }
 
 // beginFault records a fault of some nodes, and returns the function that records its end.
@@ -96,6 +103,32 @@ func (h *history) beginFault(class faultClass, numbers ...int) (end func()) {
 			}
 		}
 	}
+}
+
+// beginPartition records that some nodes are separated from all others, which counts as a fault of
+// only the former. It returns the function that records the end.
+func (h *history) beginPartition(numbers []int) (end func()) {
+	endFault := h.beginFault(disturbance, numbers...)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	p := &partition{span{h.now(), never}, numbers}
+	h.partitions = append(h.partitions, p)
+	return func() {
+		endFault()
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		p.to = h.now()
+	}
+}
+
+// areSeparated reports whether two nodes were on different sides of a partition at some time within
+// a span.
+func (h *history) areSeparated(a, b int, during span) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.partitions, func(p *partition) bool {
+		return p.overlaps(during) && slices.Contains(p.numbers, a) != slices.Contains(p.numbers, b)
+	})
 }
 
 // beginStep records that a step begins, and returns the function that records its end.

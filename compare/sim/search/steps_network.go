@@ -53,7 +53,7 @@ func (s *simulation) partitionUntilDeath(st Step) {
 func (s *simulation) partitionWhile(st Step, continues func() bool) {
 	const pollInterval = 20 * time.Millisecond
 	numbers := s.numbers(st)
-	defer s.history.beginFault(disturbance, numbers...)()
+	defer s.history.beginPartition(numbers)()
 	side := 1 + s.firstNumber(st)
 	for end := time.Now().Add(st.For); time.Now().Before(end); {
 		s.Separate(side, numbers...)
