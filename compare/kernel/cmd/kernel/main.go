@@ -3,7 +3,7 @@
 // Command kernel runs the fault schedules of package kernel and writes a report.
 //
 //	go run ./kernel/cmd/kernel -quick -out results      quick run, 12 minutes; writes kernel.txt
-//	go run ./kernel/cmd/kernel -out results             all schedules, one hour
+//	go run ./kernel/cmd/kernel -out results             all schedules, 45 minutes
 //	go run ./kernel/cmd/kernel -run stopped -logs /tmp  schedules whose name matches
 //
 // Run it as root in the compare directory. Without -out, the report goes to standard output. The
