@@ -100,7 +100,7 @@ profile: ## CPU and allocation profiles for BENCH=regexp, in bin/profiles of the
 kernel-quick: ## * processes under real faults; takes 12 minutes and needs root
 	$(GO) run ./kernel/cmd/kernel -quick -seed $(SEED) -out results
 
-kernel: ## * kernel-quick with more faults; takes an hour
+kernel: ## * kernel-quick with more faults; takes 45 minutes
 	$(GO) run ./kernel/cmd/kernel -seed $(SEED) -out results
 
 kernel-busy: ## * a crash while the CPUs of all nodes are overloaded; takes 36 minutes and needs root
