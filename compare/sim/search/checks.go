@@ -90,6 +90,8 @@ type Outcome struct {
 	Measurements map[Metric]Measurement
 	NodeTime     time.Duration // the virtual time for which the processes ran, in total
 	IsCutShort   bool          // the run has reached the limit of its cost
+
+	HasReplacedNode bool // the run has had the phase in which a new node joins and an old one leaves
 }
 
 func newOutcome() Outcome {

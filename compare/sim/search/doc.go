@@ -84,6 +84,9 @@
 // which rules out chance, and a percentage has to rest on at least 20 cases. A few of every hundred
 // random plans are still worse in some respect, so they are only reported.
 //
+// A run skips phase 4 if its cluster has not recovered, which is common with v0.7.0. The run that
+// it is compared with then skips that phase too.
+//
 // # The corpus
 //
 // The plans in corpus.txt exercise one mechanism each, often outside the assumptions of the

@@ -133,7 +133,7 @@ func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings
 	if !c.isFair() {
 		return nil
 	}
-	base, err := e.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed})
+	first, err := e.pairWithBaseline(c, outcome, seed)
 	if err != nil {
 		return nil // there is nothing to compare with
 	}
@@ -142,17 +142,34 @@ func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings
 	verdict.CouldFail = true
 	// The metrics share their further pairs, because they are often worse for the same reason.
 	further := &pairSeries{examiner: e, comparison: c, firstSeed: seed + 1}
-	for _, metric := range c.worseMetrics(pair{outcome, base}) {
+	for _, metric := range c.worseMetrics(first) {
 		if description, isWorse := c.recurs(metric, further.at); isWorse {
 			violation := Violation{Description: description, Seed: seed}
 			verdict.add(violation)
 			findings = append(findings, Finding{Plan: c.plan, Check: check, Metric: metric, Violation: violation})
 		}
 	}
-	for _, p := range further.pairs {
-		outcome.addViolations(p.subject)
+	for _, again := range further.outcomes {
+		outcome.addViolations(again)
 	}
 	return findings
+}
+
+// pairWithBaseline runs the baseline with the seed of the subject's outcome, and returns two runs
+// that have had the same phases. A node is replaced only in a cluster that has recovered. If the
+// baseline's has not, the subject runs again without the replacement, whose Join and Leave would
+// otherwise be compared with other calls. The violations in that run are added to outcome.
+func (e *Examiner) pairWithBaseline(c comparison, outcome Outcome, seed uint64) (pair, error) {
+	base, err := e.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed, SkipsReplacement: !outcome.HasReplacedNode})
+	if err != nil {
+		return pair{}, err
+	}
+	if base.HasReplacedNode == outcome.HasReplacedNode {
+		return pair{outcome, base}, nil
+	}
+	shorter := e.runSubject(Job{Plan: c.plan, Seed: seed, SkipsReplacement: true})
+	outcome.addViolations(shorter)
+	return pair{shorter, base}, nil
 }
 
 // runSubject runs a job with the subject, and counts the run.
@@ -181,6 +198,7 @@ type pairSeries struct {
 	comparison comparison
 	firstSeed  uint64
 	pairs      []pair
+	outcomes   []Outcome // of the subject, with the violations of all its runs for each seed
 }
 
 // at returns a pair, which it runs if it has not yet. It fails if the baseline does.
@@ -188,11 +206,13 @@ func (ps *pairSeries) at(index int) (pair, error) {
 	c := ps.comparison
 	for len(ps.pairs) <= index {
 		seed := ps.firstSeed + uint64(len(ps.pairs))
-		base, err := ps.examiner.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed})
+		outcome := ps.examiner.runSubject(Job{Plan: c.plan, Seed: seed})
+		ps.outcomes = append(ps.outcomes, outcome)
+		p, err := ps.examiner.pairWithBaseline(c, outcome, seed)
 		if err != nil {
 			return pair{}, err
 		}
-		ps.pairs = append(ps.pairs, pair{ps.examiner.runSubject(Job{Plan: c.plan, Seed: seed}), base})
+		ps.pairs = append(ps.pairs, p)
 	}
 	return ps.pairs[index], nil
 }

@@ -57,16 +57,26 @@ func (s *simulation) updateRepeatedly(st Step) {
 	}
 }
 
-// syncWithNext waits for Step.For, and then makes a node call Sync with the next node.
+// syncWithNext waits for Step.For, and then makes a node call Sync with the next node. v0.7.0 lacks
+// that method, so its application starts the push/pull by joining that node, if it is a member.
 func (s *simulation) syncWithNext(st Step) {
 	time.Sleep(st.For)
 	p := s.target(st)
-	if p == nil || p.App.extensions == nil {
+	if p == nil {
 		return
 	}
 	peer := s.Process((st.Node + 1) % s.setup.Nodes)
 	s.call(&call{kind: callSync, caller: p, peers: []*process{peer}}, func() error {
-		return p.App.extensions.Sync(context.Background(), peer.Name)
+		if p.App.extensions != nil {
+			return p.App.extensions.Sync(context.Background(), peer.Name)
+		}
+		var isMember bool
+		s.locked(func() { isMember = p.App.listsAt(peer, s.Net.Now()) })
+		if !isMember {
+			return fmt.Errorf("%s is not a member", peer.Name)
+		}
+		_, err := p.Join(s.seedAddr(peer))
+		return err
 	})
 }
 

@@ -1,0 +1,107 @@
+package search
+
+// This file tests that the two runs of a comparison measure the same things.
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+)
+
+// runPlan runs a job with the plan that a text describes.
+func runPlan(t *testing.T, text string, j Job) (outcome Outcome) {
+	var err error
+	j.Plan, err = Parse(text)
+	require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		outcome, err = j.Run(nil)
+		require.NoError(t, err)
+	})
+	return outcome
+}
+
+// findingsWithReplacement examines a plan in which the longest Join is the one that replaces a node.
+// That call takes ten times as long with the subject as with the baseline, and the other calls are
+// equally fast. Only the version that does not recover, if any, never replaces a node.
+func findingsWithReplacement(unrecovered Version) []Finding {
+	secondsToReplace := map[Version]float64{Current: 100, Released: 10}
+	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
+		o := newOutcome()
+		o.HasReplacedNode = j.Subject != unrecovered && !j.SkipsReplacement
+		longest := Measurement{Value: 1}
+		if o.HasReplacedNode {
+			longest.Value = secondsToReplace[j.Subject]
+		}
+		o.Measurements[metricLongest(callJoin, false)] = longest
+		return o, nil
+	}}
+	_, findings := e.Examine(Plan{}, 1)
+	return findings
+}
+
+func TestComparisonIncludesReplacementOnlyIfBothVersionsRecover(t *testing.T) {
+	require.Len(t, findingsWithReplacement(""), 1)
+	require.Empty(t, findingsWithReplacement(Released))
+}
+
+// The baseline's slow replacement must not hide that the subject's other calls are slower.
+func TestComparisonOmitsReplacementOfBaselineIfSubjectDoesNotRecover(t *testing.T) {
+	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
+		o := newOutcome()
+		o.HasReplacedNode = j.Subject == Released && !j.SkipsReplacement
+		longest := Measurement{Value: 1}
+		if j.Subject == Current || o.HasReplacedNode {
+			longest.Value = 10
+		}
+		o.Measurements[metricLongest(callJoin, false)] = longest
+		return o, nil
+	}}
+	_, findings := e.Examine(Plan{}, 1)
+	require.Len(t, findings, 1)
+}
+
+func TestComparisonReportsViolationInRunWithoutReplacement(t *testing.T) {
+	violation := Violation{Description: "a write is lost", Seed: 1}
+	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
+		o := newOutcome()
+		o.HasReplacedNode = j.Subject == Current && !j.SkipsReplacement
+		if j.Subject == Current && j.SkipsReplacement {
+			o.verdict(checkLeaveState).add(violation)
+		}
+		return o, nil
+	}}
+	_, findings := e.Examine(Plan{}, 1)
+	require.Equal(t, []Finding{{Check: checkLeaveState, Violation: violation}}, findings)
+}
+
+func TestRunSkipsReplacementOnRequest(t *testing.T) {
+	for _, skips := range []bool{false, true} {
+		o := runPlan(t, "Nodes=3", Job{Subject: Current, Seed: 1, SkipsReplacement: skips})
+		_, hasLeft := o.Measurements[metricLongest(callLeave, false)]
+		require.Equal(t, !skips, hasLeft)
+		require.Equal(t, !skips, o.HasReplacedNode)
+	}
+}
+
+// Without the step, the import would wait for a periodic push/pull, which is an hour away.
+func TestSyncStepTransfersUserStateWithEveryVersion(t *testing.T) {
+	const plan = "Nodes=2 Config.PushPullInterval=1h; import Items=5 Size=4000; sync For=1s"
+	for _, subject := range []Version{Current, Reference} {
+		o := runPlan(t, plan, Job{Subject: subject, Seed: 1})
+		require.Contains(t, o.Measurements, metricConvergence, subject)
+		require.Less(t, o.Measurements[metricConvergence].Value, 60.0, subject)
+	}
+}
+
+// The calls to an isolated node stay blocked until their caller stops. They then return before the
+// process exits with this library, and afterward with v0.7.0.
+func TestCallsBlockedUntilStopCountForEveryVersion(t *testing.T) {
+	const plan = "Nodes=3 Host=ckit Closes=true MessageInterval=50ms Config.TCPTimeout=2m; " +
+		"mute For=30s Node=2; stop At=20s Node=0 Exit=leave"
+	ours := runPlan(t, plan, Job{Subject: Current, Seed: 1}).Measurements
+	theirs := runPlan(t, plan, Job{Subject: Reference, Seed: 1}).Measurements
+	lost := metricLost(callReliable, true)
+	require.Positive(t, theirs[lost].Value)
+	require.InDelta(t, ours[lost].Value, theirs[lost].Value, marginPercent)
+}
