@@ -84,8 +84,9 @@
 // which rules out chance, and a percentage has to rest on at least 20 cases. A few of every hundred
 // random plans are still worse in some respect, so they are only reported.
 //
-// A run skips phase 4 if its cluster has not recovered, which is common with v0.7.0. The run that
-// it is compared with then skips that phase too.
+// A run skips phase 4 if it is cut short, or if its cluster has not recovered, which is common with
+// v0.7.0. The run that it is compared with then has to skip that phase too, so the subject may run
+// a second time, with the setting NoReplacement.
 //
 // # The corpus
 //

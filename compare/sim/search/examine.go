@@ -82,11 +82,31 @@ func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
 		}
 	}
 	var worse []Finding
+	runs := subjectRuns{whole: outcome, withoutReplacement: newOutcome()}
 	for _, baseline := range e.Baselines {
-		worse = append(worse, e.compare(comparison{plan, baseline}, outcome, seed)...)
+		worse = append(worse, e.compare(comparison{plan, baseline}, runs, seed)...)
 	}
+	findings := slices.Concat(
+		e.judgeViolations(plan, outcome),
+		e.judgeViolations(plan.withoutReplacement(), runs.withoutReplacement),
+		worse,
+	)
+	outcome.addViolations(runs.withoutReplacement)
+	return outcome, findings
+}
+
+// subjectRuns collects the violations in the subject's runs. It keeps the two forms of a plan
+// apart, so that a violation is replayed with the form in which it occurred.
+type subjectRuns struct {
+	whole              Outcome // also has the measurements of the first run
+	withoutReplacement Outcome
+}
+
+// judgeViolations returns the violations of an outcome, after the replays that decide whether each
+// is a failure.
+func (e *Examiner) judgeViolations(plan Plan, outcome Outcome) []Finding {
 	if e.AcceptsKnownLimits && !plan.IsFromCorpus {
-		return outcome, append(e.findRegressions(plan, outcome), worse...)
+		return e.findRegressions(plan, outcome)
 	}
 	isRare := make(map[Check]bool)
 	for _, f := range outcome.findings(plan) {
@@ -98,7 +118,7 @@ func (e *Examiner) Examine(plan Plan, seed uint64) (Outcome, []Finding) {
 	for i, f := range findings {
 		findings[i].IsRare = f.MayBeChance && isRare[f.Check]
 	}
-	return outcome, append(findings, worse...)
+	return findings
 }
 
 // recurs replays a finding, and reports whether it is more than a rare accident. A violation that
@@ -126,50 +146,30 @@ func (e *Examiner) recurs(f Finding, outcome Outcome) bool {
 	return numRecurrences == goal
 }
 
-// compare returns the metrics in which the subject is worse than a baseline. outcome is the
-// subject's run with the given seed. compare adds its own verdict to it, and the violations in any
-// further runs.
-func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings []Finding) {
+// compare returns the metrics in which the subject is worse than a baseline. runs.whole is the
+// subject's run with the given seed. compare adds its own verdict to that outcome, and the
+// violations in any further runs to runs.
+func (e *Examiner) compare(c comparison, runs subjectRuns, seed uint64) (findings []Finding) {
 	if !c.isFair() {
 		return nil
 	}
-	first, err := e.pairWithBaseline(c, outcome, seed)
+	series := &pairSeries{examiner: e, comparison: c, runs: runs, firstSeed: seed + 1}
+	first, err := series.pairWithBaseline(runs.whole, seed)
 	if err != nil {
 		return nil // there is nothing to compare with
 	}
 	check := comparisonChecks[c.baseline]
-	verdict := outcome.verdict(check)
+	verdict := runs.whole.verdict(check)
 	verdict.CouldFail = true
 	// The metrics share their further pairs, because they are often worse for the same reason.
-	further := &pairSeries{examiner: e, comparison: c, firstSeed: seed + 1}
 	for _, metric := range c.worseMetrics(first) {
-		if description, isWorse := c.recurs(metric, further.at); isWorse {
+		if description, isWorse := c.recurs(metric, series.at); isWorse {
 			violation := Violation{Description: description, Seed: seed}
 			verdict.add(violation)
 			findings = append(findings, Finding{Plan: c.plan, Check: check, Metric: metric, Violation: violation})
 		}
 	}
-	for _, again := range further.outcomes {
-		outcome.addViolations(again)
-	}
 	return findings
-}
-
-// pairWithBaseline runs the baseline with the seed of the subject's outcome, and returns two runs
-// that have had the same phases. A node is replaced only in a cluster that has recovered. If the
-// baseline's has not, the subject runs again without the replacement, whose Join and Leave would
-// otherwise be compared with other calls. The violations in that run are added to outcome.
-func (e *Examiner) pairWithBaseline(c comparison, outcome Outcome, seed uint64) (pair, error) {
-	base, err := e.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed, SkipsReplacement: !outcome.HasReplacedNode})
-	if err != nil {
-		return pair{}, err
-	}
-	if base.HasReplacedNode == outcome.HasReplacedNode {
-		return pair{outcome, base}, nil
-	}
-	shorter := e.runSubject(Job{Plan: c.plan, Seed: seed, SkipsReplacement: true})
-	outcome.addViolations(shorter)
-	return pair{shorter, base}, nil
 }
 
 // runSubject runs a job with the subject, and counts the run.
@@ -196,25 +196,44 @@ func (e *Examiner) runWith(version Version, j Job) Outcome {
 type pairSeries struct {
 	examiner   *Examiner
 	comparison comparison
+	runs       subjectRuns
 	firstSeed  uint64
 	pairs      []pair
-	outcomes   []Outcome // of the subject, with the violations of all its runs for each seed
 }
 
 // at returns a pair, which it runs if it has not yet. It fails if the baseline does.
 func (ps *pairSeries) at(index int) (pair, error) {
-	c := ps.comparison
 	for len(ps.pairs) <= index {
 		seed := ps.firstSeed + uint64(len(ps.pairs))
-		outcome := ps.examiner.runSubject(Job{Plan: c.plan, Seed: seed})
-		ps.outcomes = append(ps.outcomes, outcome)
-		p, err := ps.examiner.pairWithBaseline(c, outcome, seed)
+		outcome := ps.examiner.runSubject(Job{Plan: ps.comparison.plan, Seed: seed})
+		ps.runs.whole.addViolations(outcome)
+		p, err := ps.pairWithBaseline(outcome, seed)
 		if err != nil {
 			return pair{}, err
 		}
 		ps.pairs = append(ps.pairs, p)
 	}
 	return ps.pairs[index], nil
+}
+
+// pairWithBaseline runs the baseline with the seed of the subject's outcome. In the pair that it
+// returns, either both runs or neither have replaced a node, because the Join and Leave of a
+// replacement would otherwise be compared with other calls. That can take another run of the
+// subject.
+func (ps *pairSeries) pairWithBaseline(outcome Outcome, seed uint64) (pair, error) {
+	plan := ps.comparison.plan
+	if !outcome.HasReplacedNode {
+		plan = plan.withoutReplacement()
+	}
+	base, err := ps.examiner.Run(Job{Plan: plan, Subject: ps.comparison.baseline, Seed: seed})
+	if err != nil {
+		return pair{}, err
+	}
+	if outcome.HasReplacedNode && !base.HasReplacedNode {
+		outcome = ps.examiner.runSubject(Job{Plan: plan.withoutReplacement(), Seed: seed})
+		ps.runs.withoutReplacement.addViolations(outcome)
+	}
+	return pair{outcome, base}, nil
 }
 
 // Reproduce runs a plan with the seed of a finding up to numRuns times, and returns a violation of

@@ -3,32 +3,34 @@ package search
 // This file tests that the two runs of a comparison measure the same things.
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 )
 
-// runPlan runs a job with the plan that a text describes.
-func runPlan(t *testing.T, text string, j Job) (outcome Outcome) {
-	var err error
-	j.Plan, err = Parse(text)
+// runPlan runs the plan that a text describes.
+func runPlan(t *testing.T, text string, subject Version) (outcome Outcome) {
+	plan, err := Parse(text)
 	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
-		outcome, err = j.Run(nil)
+		outcome, err = Job{Plan: plan, Subject: subject, Seed: 1}.Run(nil)
 		require.NoError(t, err)
 	})
 	return outcome
 }
 
-// findingsWithReplacement examines a plan in which the longest Join is the one that replaces a node.
-// That call takes ten times as long with the subject as with the baseline, and the other calls are
-// equally fast. Only the version that does not recover, if any, never replaces a node.
+func skipsReplacement(j Job) bool { return slices.Contains(j.Plan.Settings, "NoReplacement=true") }
+
+// findingsWithReplacement examines a plan in which the longest Join is the one that replaces a
+// node. That call takes ten times as long with the subject as with the baseline, and the other
+// calls are equally fast. Only the version that does not recover, if any, never replaces a node.
 func findingsWithReplacement(unrecovered Version) []Finding {
 	secondsToReplace := map[Version]float64{Current: 100, Released: 10}
 	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
 		o := newOutcome()
-		o.HasReplacedNode = j.Subject != unrecovered && !j.SkipsReplacement
+		o.HasReplacedNode = j.Subject != unrecovered && !skipsReplacement(j)
 		longest := Measurement{Value: 1}
 		if o.HasReplacedNode {
 			longest.Value = secondsToReplace[j.Subject]
@@ -49,7 +51,7 @@ func TestComparisonIncludesReplacementOnlyIfBothVersionsRecover(t *testing.T) {
 func TestComparisonOmitsReplacementOfBaselineIfSubjectDoesNotRecover(t *testing.T) {
 	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
 		o := newOutcome()
-		o.HasReplacedNode = j.Subject == Released && !j.SkipsReplacement
+		o.HasReplacedNode = j.Subject == Released && !skipsReplacement(j)
 		longest := Measurement{Value: 1}
 		if j.Subject == Current || o.HasReplacedNode {
 			longest.Value = 10
@@ -61,26 +63,30 @@ func TestComparisonOmitsReplacementOfBaselineIfSubjectDoesNotRecover(t *testing.
 	require.Len(t, findings, 1)
 }
 
-func TestComparisonReportsViolationInRunWithoutReplacement(t *testing.T) {
-	violation := Violation{Description: "a write is lost", Seed: 1}
-	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
+// Both commits of this library have the violation, but only if they do not replace a node.
+func TestViolationInRunWithoutReplacementIsReplayedWithoutReplacement(t *testing.T) {
+	e := &Examiner{Subject: Current, Baselines: []Version{Reference}, AcceptsKnownLimits: true}
+	e.Run = func(j Job) (Outcome, error) {
 		o := newOutcome()
-		o.HasReplacedNode = j.Subject == Current && !j.SkipsReplacement
-		if j.Subject == Current && j.SkipsReplacement {
-			o.verdict(checkLeaveState).add(violation)
+		o.HasReplacedNode = j.Subject != Reference && !skipsReplacement(j)
+		if skipsReplacement(j) {
+			o.verdict(checkLeaveState).add(Violation{Description: "a write is lost", Seed: j.Seed})
 		}
 		return o, nil
-	}}
-	_, findings := e.Examine(Plan{}, 1)
-	require.Equal(t, []Finding{{Check: checkLeaveState, Violation: violation}}, findings)
+	}
+	outcome, findings := e.Examine(Plan{Settings: []string{"Nodes=3"}}, 1)
+	require.Len(t, findings, 1)
+	require.Equal(t, "Nodes=3 NoReplacement=true", findings[0].Plan.String())
+	require.True(t, findings[0].IsKnownLimit)
+	require.NotNil(t, outcome.verdict(checkLeaveState).Violation)
 }
 
 func TestRunSkipsReplacementOnRequest(t *testing.T) {
-	for _, skips := range []bool{false, true} {
-		o := runPlan(t, "Nodes=3", Job{Subject: Current, Seed: 1, SkipsReplacement: skips})
+	for plan, replacesNode := range map[string]bool{"Nodes=3": true, "Nodes=3 NoReplacement=true": false} {
+		o := runPlan(t, plan, Current)
 		_, hasLeft := o.Measurements[metricLongest(callLeave, false)]
-		require.Equal(t, !skips, hasLeft)
-		require.Equal(t, !skips, o.HasReplacedNode)
+		require.Equal(t, replacesNode, hasLeft, plan)
+		require.Equal(t, replacesNode, o.HasReplacedNode, plan)
 	}
 }
 
@@ -88,7 +94,7 @@ func TestRunSkipsReplacementOnRequest(t *testing.T) {
 func TestSyncStepTransfersUserStateWithEveryVersion(t *testing.T) {
 	const plan = "Nodes=2 Config.PushPullInterval=1h; import Items=5 Size=4000; sync For=1s"
 	for _, subject := range []Version{Current, Reference} {
-		o := runPlan(t, plan, Job{Subject: subject, Seed: 1})
+		o := runPlan(t, plan, subject)
 		require.Contains(t, o.Measurements, metricConvergence, subject)
 		require.Less(t, o.Measurements[metricConvergence].Value, 60.0, subject)
 	}
@@ -99,8 +105,8 @@ func TestSyncStepTransfersUserStateWithEveryVersion(t *testing.T) {
 func TestCallsBlockedUntilStopCountForEveryVersion(t *testing.T) {
 	const plan = "Nodes=3 Host=ckit Closes=true MessageInterval=50ms Config.TCPTimeout=2m; " +
 		"mute For=30s Node=2; stop At=20s Node=0 Exit=leave"
-	ours := runPlan(t, plan, Job{Subject: Current, Seed: 1}).Measurements
-	theirs := runPlan(t, plan, Job{Subject: Reference, Seed: 1}).Measurements
+	ours := runPlan(t, plan, Current).Measurements
+	theirs := runPlan(t, plan, Reference).Measurements
 	lost := metricLost(callReliable, true)
 	require.Positive(t, theirs[lost].Value)
 	require.InDelta(t, ours[lost].Value, theirs[lost].Value, marginPercent)

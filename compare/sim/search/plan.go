@@ -140,6 +140,12 @@ func (p Plan) setup() (*Setup, error) {
 	return su, nil
 }
 
+// withoutReplacement returns a copy of the plan in which Setup.NoReplacement is set.
+func (p Plan) withoutReplacement() Plan {
+	p.Settings = slices.Concat(p.Settings, []string{"NoReplacement=true"})
+	return p
+}
+
 // hasStep reports whether the plan has a step of one of the kinds.
 func (p Plan) hasStep(kinds ...StepKind) bool {
 	return slices.ContainsFunc(p.Steps, func(st Step) bool { return slices.Contains(kinds, st.Kind) })

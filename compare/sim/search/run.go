@@ -17,10 +17,6 @@ type Job struct {
 	Plan    Plan
 	Subject Version // the version of all nodes, except those that Setup.Mixed selects
 	Seed    uint64  // for the network, and the timing of the applications
-
-	// SkipsReplacement omits the phase in which a node is replaced, for the comparison with a run
-	// that has not reached that phase.
-	SkipsReplacement bool
 }
 
 // Run runs the job, and logs its events to log, which may be nil. It must be called in a synctest
@@ -284,7 +280,7 @@ func (s *simulation) observeLinks() {
 
 // replaceNode lets a new node join the calm cluster, and then lets an old one leave.
 func (s *simulation) replaceNode() {
-	if s.outcome.IsCutShort || s.skipsReplacement {
+	if s.outcome.IsCutShort || s.setup.NoReplacement {
 		return
 	}
 	s.Logf("A NODE IS REPLACED")

@@ -85,6 +85,10 @@ type Setup struct {
 	LostHosts    int           // the number of hosts that vanish just before the whole cluster stops
 	StopSpread   time.Duration // the nodes begin to stop within this time
 
+	// NoReplacement omits the phase in which a new node joins and an old one leaves. A comparison sets
+	// it if the other run has not reached that phase.
+	NoReplacement bool
+
 	// How long the callbacks take.
 	NotifyMsgDelay     time.Duration // for a new message
 	EventDelay         time.Duration

@@ -48,8 +48,6 @@ type simulation struct {
 	seed    uint64
 	log     io.Writer // may be nil
 
-	skipsReplacement bool // see Job.SkipsReplacement
-
 	history  history
 	captured capture
 	rotation lock // allows one key rotation at a time
@@ -103,7 +101,6 @@ func newSimulation(j Job, log io.Writer) (*simulation, error) {
 		Cluster: cluster.New[*app](o), plan: j.Plan, setup: su, subject: j.Subject, seed: j.Seed, log: log,
 		rotation: make(lock, 1), outcome: newOutcome(), numOtherGoroutines: runtime.NumGoroutine(),
 		deletions: make(map[string]*write), numbersByName: make(map[string]int),
-		skipsReplacement: j.SkipsReplacement,
 	}
 	s.history.now = s.Net.Now
 	s.history.hasLastingConnections = su.Host == hostCkit

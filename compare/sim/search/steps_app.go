@@ -58,7 +58,8 @@ func (s *simulation) updateRepeatedly(st Step) {
 }
 
 // syncWithNext waits for Step.For, and then makes a node call Sync with the next node. v0.7.0 lacks
-// that method, so its application starts the push/pull by joining that node, if it is a member.
+// that method, so its application starts the push/pull with Join, provided that it lists the next
+// node as a member. Unlike Sync, that call fails if a MergeDelegate rejects it.
 func (s *simulation) syncWithNext(st Step) {
 	time.Sleep(st.For)
 	p := s.target(st)

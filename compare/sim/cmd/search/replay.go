@@ -12,6 +12,10 @@ import (
 	"github.com/memberlist/memberlist/compare/sim/search"
 )
 
+// column is the label of the runs whose metrics are printed together. It names their version, and
+// the setting that a comparison has added to the plan, if any.
+type column string
+
 // replay examines one plan several times, and then prints the metrics of each version.
 func (o *options) replay() error {
 	fmt.Println(o.plan)
@@ -20,15 +24,19 @@ func (o *options) replay() error {
 	}
 	e, stop := o.newExaminer("")
 	defer stop()
-	values := make(map[search.Metric]map[search.Version][]float64)
+	values := make(map[search.Metric]map[column][]float64)
 	run := e.Run
 	e.Run = func(j search.Job) (search.Outcome, error) {
 		outcome, err := run(j)
+		c := column(j.Subject)
+		if !slices.Equal(j.Plan.Settings, o.plan.Settings) {
+			c += " (NoReplacement)"
+		}
 		for metric, m := range outcome.Measurements {
 			if values[metric] == nil {
-				values[metric] = make(map[search.Version][]float64)
+				values[metric] = make(map[column][]float64)
 			}
-			values[metric][j.Subject] = append(values[metric][j.Subject], m.Value)
+			values[metric][c] = append(values[metric][c], m.Value)
 		}
 		return outcome, err
 	}
@@ -55,13 +63,13 @@ func (o *options) replay() error {
 func (o *options) replaySeed(run uint64) uint64 { return cmp.Or(o.seed, runSeed(o.first+run)) }
 
 // printMetrics prints the lowest, the median and the highest value of each metric that is not zero.
-func printMetrics(values map[search.Metric]map[search.Version][]float64) {
+func printMetrics(values map[search.Metric]map[column][]float64) {
 	for _, metric := range slices.Sorted(maps.Keys(values)) {
 		line := fmt.Sprintf("%-52s", metric)
 		isZero := true
-		for _, version := range slices.Sorted(maps.Keys(values[metric])) {
-			v := slices.Sorted(slices.Values(values[metric][version]))
-			line += fmt.Sprintf(" %-32s", fmt.Sprintf("%s %.3g %.3g %.3g", version, v[0], v[len(v)/2], v[len(v)-1]))
+		for _, c := range slices.Sorted(maps.Keys(values[metric])) {
+			v := slices.Sorted(slices.Values(values[metric][c]))
+			line += fmt.Sprintf(" %-32s", fmt.Sprintf("%s %.3g %.3g %.3g", c, v[0], v[len(v)/2], v[len(v)-1]))
 			isZero = isZero && v[len(v)-1] == 0
 		}
 		if !isZero {
