@@ -81,8 +81,8 @@
 // The same plan also runs with v0.7.0 and with a baseline commit of this library. A [Metric] counts
 // as worse if it is more than three times as high, by more than a margin, unless accepted.md lists
 // that as a cost compared with v0.7.0. It has to be worse in most of a series of further runs,
-// which rules out chance, and a percentage has to rest on at least 20 cases. A few of every hundred
-// random plans are still worse in some respect, so they are only reported.
+// which rules out chance, and a percentage has to rest on at least 20 cases. A few of every
+// thousand random plans are still worse in some respect, so they are only reported.
 //
 // A run skips phase 4 if it is cut short, or if its cluster has not recovered, which is common with
 // v0.7.0. The run that it is compared with then has to skip that phase too, so the subject may run

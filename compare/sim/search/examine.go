@@ -36,7 +36,7 @@ type Finding struct {
 	Replays      Replays // zero unless the plan was replayed with the baseline commit
 }
 
-// IsFailure reports whether the finding fails a search. A few of every hundred random plans are
+// IsFailure reports whether the finding fails a search. A few of every thousand random plans are
 // worse than another version in some respect, so a comparison fails only on the corpus.
 func (f Finding) IsFailure() bool {
 	if f.Check.IsComparison() {
