@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -110,4 +111,16 @@ func TestCallsBlockedUntilStopCountForEveryVersion(t *testing.T) {
 	lost := metricLost(callReliable, true)
 	require.Positive(t, theirs[lost].Value)
 	require.InDelta(t, ours[lost].Value, theirs[lost].Value, marginPercent)
+}
+
+func TestLongestCallEndsWhenItsProcessStops(t *testing.T) {
+	verdictAfter(t, "Nodes=3 MessageInterval=1s", checkCallbacks, func(s *simulation) {
+		c := s.callsOf(callReliable)[0]
+		returnedAt := c.to
+		c.to = c.caller.App.stoppedAt + time.Hour
+		s.measureCalls(callReliable, s.isDuringFault(c))
+		longest := s.outcome.Measurements[metricLongest(callReliable, s.isDuringFault(c))]
+		require.Equal(t, (c.caller.App.stoppedAt - c.from).Seconds(), longest.Value)
+		c.to = returnedAt
+	})
 }
