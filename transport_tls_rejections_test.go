@@ -232,7 +232,7 @@ func TestTLSRejectionsRecordOnlyCertificateFaults(t *testing.T) {
 	})
 }
 
-// Released versions reject a journal that is larger than maxJournalBytes.
+// Peek rejects a journal that is larger than maxJournalBytes.
 func TestTLSRejectionsFitIntoFullJournal(t *testing.T) {
 	var r certRejections
 	longName := func(i int) string { return fmt.Sprintf("%0*d", maxNameLen, i) }
