@@ -102,8 +102,8 @@ func (r *chunkedReader) Read(b []byte) (int, error) {
 // A hello is either rejected or decoded so that it encodes to exactly the same bytes.
 func FuzzTLSHello(f *testing.F) {
 	f.Add(tlsHello{kind: helloStream, port: 7946, node: "node"}.appendTo(nil))
-	f.Add(tlsHello{kind: helloPackets}.appendTo(nil))
-	f.Add([]byte{1, 'p', 0, 0, 0xff, 0xff})
+	f.Add(tlsHello{v2: true, kind: helloPackets}.appendTo(nil))
+	f.Add([]byte{1, 's', 0, 0, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
 		h, err := readHello(r)
@@ -120,10 +120,11 @@ func TestTLSHelloRejectsMalformedOrOversized(t *testing.T) {
 	for what, b := range map[string][]byte{
 		"version": {3, helloPackets, 0, 0, 0, 0},
 		"kind":    {helloV1, 'x', 0, 0, 0, 0},
+		"packets": {helloV1, helloPackets, 0, 0, 0, 0},
 	} {
 		_, err := readHello(bytes.NewReader(b))
 		require.ErrorIs(t, err, ErrMalformed, what)
 	}
-	_, err := readHello(bytes.NewReader([]byte{helloV1, helloPackets, 0, 0, 0xff, 0xff}))
+	_, err := readHello(bytes.NewReader([]byte{helloV1, helloStream, 0, 0, 0xff, 0xff}))
 	require.ErrorIs(t, err, ErrTooLarge)
 }

@@ -29,7 +29,7 @@ func TestTLSSenderIPComesFromConnection(t *testing.T) {
 		raw := newBufferedConn(n.dialPlaintext(a))
 		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackHost))
 		require.NoError(t, client.Handshake())
-		hello := tlsHello{kind: helloPackets, port: 4711}.appendTo(nil)
+		hello := tlsHello{v2: true, kind: helloPackets, port: 4711}.appendTo(nil)
 		_, err := client.Write(appendFrame(hello, []byte("who am I?")))
 		require.NoError(t, err)
 		synctest.Wait()
