@@ -85,6 +85,8 @@ func runPanickingNode(t *testing.T, where string) {
 	if _, err := o.Join([]string{m.LocalNode().Address()}); err != nil {
 		t.Log(err)
 	}
+	// Join can return before its peer has merged, and an update that arrives sooner is a join.
+	waitFor(t, 10*time.Second, "the victim lists its peer", func() bool { return m.NumMembers() == 2 })
 	switch where {
 	case "NotifyMsg":
 		require.NoError(t, o.SendBestEffort(m.LocalNode(), []byte("go")))
