@@ -295,8 +295,11 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 		return nil, file.err
 	}
 	defaults := fmt.Sprintf("options timeout:%d\n", min(defaultDNSTimeout, r.cfg.TCPTimeout)/time.Second)
-	text := strings.ReplaceAll(stripEncodingMarks(file.text), "\r", "\n")
-	config, err := dns.ClientConfigFromReader(strings.NewReader(defaults + text))
+	text, foreignLine := decodeText(file.text)
+	if foreignLine > 0 {
+		return nil, fmt.Errorf("%s: %w", r.configPath, encodingError(foreignLine))
+	}
+	config, err := dns.ClientConfigFromReader(strings.NewReader(defaults + strings.ReplaceAll(text, "\r", "\n")))
 	if err != nil {
 		return nil, err
 	}
