@@ -1,6 +1,6 @@
 package main
 
-// This file holds the configuration for clusters that do not include Grafana's fork.
+// This file holds the configuration for clusters that compress with LZW, which is the default.
 
 import "github.com/hashicorp/memberlist"
 
