@@ -247,7 +247,8 @@ func TestResolverDropsSinkholeAddresses(t *testing.T) {
 func TestResolverConfigAcceptsBOMAndLineEndings(t *testing.T) {
 	const text = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n"
 	for _, saved := range []string{
-		text, "\ufeff" + text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"),
+		text, "\ufeff" + text, strings.ReplaceAll(text, "nameserver", "\ufeffnameserver"), utf16Text(text),
+		strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"),
 	} {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
 		require.NoError(t, os.WriteFile(path, []byte(saved), 0o600))
