@@ -108,7 +108,7 @@ func findUnusableFiles(h *history.History) (findings []finding) {
 			findings = append(findings, finding{
 				Kind: findingKeyFile, Nodes: []string{o.Member},
 				Text:   fmt.Sprintf("%s can no longer load its key file: %s.", o.Member, o.Detail),
-				Advice: "Correct the file. The node keeps its current keys, but its next start would fail.",
+				Advice: "Correct the file. The node keeps its current keys, but its next start would fail or use a wrong key.",
 			})
 		} else {
 			findings = append(findings, finding{
