@@ -143,7 +143,6 @@ func ExampleConfig_encryption() {
 		config.LogOutput = io.Discard
 		config.Label = "shop"
 		config.SecretKey = key
-		config.MinEncryptionVersion = 1
 		list, err := Create(config)
 		if err != nil {
 			log.Fatal(err)

@@ -156,17 +156,17 @@ func TestEncryptionForgedVersionNeedsPaddedLength(t *testing.T) {
 	}
 }
 
-// With MinEncryptionVersion 1, a node rejects version 0 boxes in packets and on streams, whether
-// they are genuine or have a forged version byte. Without the setting, it accepts both versions
-// (W86).
-func TestEncryptionMinVersionIsEnforced(t *testing.T) {
+// A node rejects version 0 boxes in packets and on streams, whether they are genuine or have a
+// forged version byte. Only a node with protocol version 1 accepts both versions (W86).
+func TestEncryptionVersionZeroNeedsProtocolVersionOne(t *testing.T) {
 	// The message fills one block and ends in valid padding, so its version 1 box also decrypts if
 	// it is relabeled as version 0.
 	msg := userPacket(strings.Repeat("x", paddingBlock-2) + "\x01")
-	for minVersion, acceptsV0 := range []bool{true, false} {
+	for protocol := uint8(ProtocolVersionMin); protocol <= ProtocolVersionMax; protocol++ {
+		acceptsV0 := protocol == 1
 		for _, box := range []struct{ written, claimed uint8 }{{0, 0}, {1, 1}, {1, 0}} {
 			cfg := &Config{
-				Keyring: testRing(t, "a"), ProtocolVersion: 2, MinEncryptionVersion: uint8(minVersion),
+				Keyring: testRing(t, "a"), ProtocolVersion: protocol,
 				GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
 			}
 			writer := *cfg
@@ -198,7 +198,7 @@ func requireDecrypted(t *testing.T, err error, decrypted bool) {
 		return
 	}
 	require.ErrorIs(t, err, ErrDecrypt)
-	require.ErrorContains(t, err, "encryption version 0 is refused")
+	require.ErrorContains(t, err, "encryption version 0 is rejected")
 }
 
 func TestEncryptionDoesNotAllocate(t *testing.T) {
@@ -207,7 +207,7 @@ func TestEncryptionDoesNotAllocate(t *testing.T) {
 	plain := make([]byte, 0, 2000)
 	content := make([]byte, 1400)
 	label := []byte("label")
-	w := newFramer(plainConfig())
+	w := newFramer(&Config{ProtocolVersion: 1})
 	require.Zero(t, testing.AllocsPerRun(50, func() {
 		box := encryptInPlace(append(append(buf, boxPadded), content...), 0, keys[2], label)
 		if _, _, err := w.decryptInto(plain, box, keys, 0, label); err != nil {

@@ -99,8 +99,12 @@ func allSettings() []setting {
 	}
 	for a := uint8(1); a <= 5; a++ {
 		for b := uint8(1); b <= 5; b++ {
+			mode := securityModes[len(securityModes)-1]
+			if a == 1 { // with a key, this library rejects that version unless it has it too (W86)
+				mode = securityModes[len(securityModes)-2]
+			}
 			if a != b {
-				all = append(all, setting{securityModes[len(securityModes)-1], [2]uint8{a, b}, [2]bool{true, true}})
+				all = append(all, setting{mode, [2]uint8{a, b}, [2]bool{true, true}})
 			}
 		}
 	}

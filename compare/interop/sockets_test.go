@@ -31,7 +31,7 @@ func TestSockets(t *testing.T) {
 	if !testing.Short() {
 		all = nil
 		for _, d := range securityModes {
-			for _, protocols := range [][2]uint8{{1, 1}, {2, 2}, {5, 5}, {1, 5}} {
+			for _, protocols := range [][2]uint8{{1, 1}, {2, 2}, {5, 5}, {5, 1}} {
 				all = append(all, setting{d, protocols, [2]bool{true, true}}, setting{d, protocols, [2]bool{false, true}})
 			}
 		}

@@ -110,8 +110,8 @@ var packetCases = []*Case{{
 	Name:  "relabelled-boxes",
 	Title: "Packets with a downgraded encryption version",
 	Input: "32 encrypted messages whose unauthenticated encryption version was changed from 1 to 0 by an attacker without the key",
-	Unit:  Number, What: "messages delivered truncated", Limit: 2,
-	Bound: "Version 0 is accepted only if the length is a multiple of 16. With `MinEncryptionVersion: 1` all such messages are rejected.",
+	Unit:  Number, What: "messages delivered truncated", Limit: 0,
+	Bound: "Only a node with protocol version 1 accepts encryption version 0.",
 	Why:   "Version 0 removes padding, so such a message loses bytes that look like padding.",
 	run:   downgradedPackets,
 }}
