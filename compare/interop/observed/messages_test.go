@@ -114,9 +114,12 @@ func TestBroadcastLargerThanPacket(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		w.observe("still queued", a.queue.NumQueued())
 	}, difference{
-		what:  "The queue gives up a broadcast that never fits.",
+		what:  "A broadcast that never fits is sent, and does not stay in the queue.",
 		guide: "A broadcast that exceeds a packet is sent in an oversized one or dropped",
-		shows: []expected{{of: "still queued", theirs: "1", ours: "0"}},
+		shows: []expected{
+			{of: "received", theirs: "[]", ours: "[NotifyMsg(xxxxxxxxxxxxxxxxxxxx)]"},
+			{of: "still queued", theirs: "1", ours: "0"},
+		},
 	})
 }
 
@@ -144,8 +147,8 @@ func TestBroadcastLargerThanPacketAfterSmallOne(t *testing.T) {
 			ours:   "[NotifyMsg(small) NotifyMsg(xxxxxxxxxxxxxxxxxxxx)]",
 		}},
 	}, difference{
-		what:  "A delegate that uses a queue is offered more than one packet.",
-		guide: "The limit of `GetBroadcasts` can exceed a packet",
+		what:  "A delegate whose queue has only an oversized broadcast is offered more than one packet.",
+		guide: "`GetBroadcasts` is called again with a limit of about 65,000 bytes",
 		shows: []expected{{of: "limit exceeds UDPBufferSize", theirs: "false", ours: "true"}},
 	})
 }
