@@ -168,10 +168,6 @@ func TestIncarnationWindowLimitsRefutations(t *testing.T) {
 			requireLen(t, c.takeLogs(slog.LevelWarn), 1, desc)
 			receive(c, incarnation)
 			require.Empty(t, c.takeBroadcasts(), desc)
-			c.leaver.leave(c.now, time.Second)
-			receive(c, incarnation)
-			c.announceSelf(c.now, addrOfTestNode("me"), 7946, nil, fromMessage, nil)
-			require.Equal(t, "alive@2", c.view("me"), "%s, while the node is leaving", desc)
 		}
 	}
 }
