@@ -22,6 +22,7 @@ const (
 	checkDetection     Check = "4 Detection"
 	checkSuspicionEnds Check = "4 Detection: suspicions end"
 	checkHealing       Check = "5 Healing"
+	checkTakenBack     Check = "5 Healing: whom reconnecting takes back"
 	checkJoinListsSeed Check = "5 Healing: Join lists the seed"
 	checkJoinMerges    Check = "5 Healing: Join merges both clusters"
 
@@ -74,7 +75,7 @@ var corpusChecks = []Check{checkNoDeaths, checkNoFailedCalls, checkNoLostWrites}
 // Checks lists all checks.
 var Checks = []Check{
 	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkRestarts, checkNoEarlyDeath,
-	checkDetection, checkSuspicionEnds, checkHealing, checkJoinListsSeed, checkJoinMerges,
+	checkDetection, checkSuspicionEnds, checkHealing, checkTakenBack, checkJoinListsSeed, checkJoinMerges,
 	checkReliableOnce, checkReliableSucceeds, checkReliableOutage, checkBroadcastSent, checkBroadcastEnds,
 	checkLeaveBroadcasts, checkLeaveState, checkLeaveFault, checkHandedOver,
 	checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
