@@ -44,7 +44,7 @@ func (s *simulation) swapNames(number int) netip.AddrPort {
 	founderAddr := s.newAddr()
 	founder := "founder/" + founderAddr.String()
 	other.start("founder", founderAddr)
-	freedAddr := s.addrFor(number)
+	freedAddr := s.newAddr()
 	donor, crashDonor := other.start(s.nameOf(number), freedAddr)
 	s.Go(func() { donor.Join(founder) })
 	s.advance(numMeetingIntervals * su.config.ProbeInterval)
