@@ -27,6 +27,7 @@ const (
 	checkJoinMerges    Check = "5 Healing: Join merges both clusters"
 
 	checkReliableOnce     Check = "6 Reliable messages: nil means delivered once"
+	checkReliableShutdown Check = "6 Reliable messages: delivered at Shutdown"
 	checkReliableSucceeds Check = "6 Reliable messages: succeed between healthy nodes"
 	checkReliableOutage   Check = "6 Reliable messages: outlast an outage"
 	checkBroadcastSent    Check = "7 Broadcasts: sent"
@@ -76,7 +77,8 @@ var corpusChecks = []Check{checkNoDeaths, checkNoFailedCalls, checkNoLostWrites}
 var Checks = []Check{
 	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkRestarts, checkNoEarlyDeath,
 	checkDetection, checkSuspicionEnds, checkHealing, checkTakenBack, checkJoinListsSeed, checkJoinMerges,
-	checkReliableOnce, checkReliableSucceeds, checkReliableOutage, checkBroadcastSent, checkBroadcastEnds,
+	checkReliableOnce, checkReliableShutdown, checkReliableSucceeds, checkReliableOutage,
+	checkBroadcastSent, checkBroadcastEnds,
 	checkLeaveBroadcasts, checkLeaveState, checkLeaveFault, checkHandedOver,
 	checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
 	checkSettledKnows, checkSettledTime, checkConvergence, checkLimits, checkIdle,

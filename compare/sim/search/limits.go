@@ -24,6 +24,13 @@ const (
 	lowerRoundTripChance    = 0.12 // for a limit that one of roundTripConditions sets
 )
 
+// With maxLastMessages messages that take lastMessageDelay each, a node's backlog is just inside both
+// limits of the wait in Shutdown.
+const (
+	lastMessageDelay = maxDrainStall * 95 / 100
+	maxLastMessages  = int(maxDrainTime / lastMessageDelay)
+)
+
 // delaySettings lists the settings that make a callback or a transport write take time.
 const delaySettings = "NotifyMsgDelay EventDelay GetBroadcastsDelay LocalStateDelay MergeDelay NotifyMergeDelay " +
 	"AckDelay PingCompleteDelay WriteDelay"

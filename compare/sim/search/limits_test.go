@@ -65,6 +65,9 @@ func TestPlansSitAtTheLimits(t *testing.T) {
 		{"the longest outage of a reliable message", 0.015, func(p Plan, su *Setup) bool {
 			return hasFaultJustBelow(p, (su.config.TCPTimeout-time.Second)/2-su.roundTrip(), stepOutage)
 		}},
+		{"the longest backlog at Shutdown", 0.05, func(_ Plan, su *Setup) bool {
+			return isJustBelow(lastMessageDelay, time.Second) && isJustBelow(time.Duration(su.LastMessages)*lastMessageDelay, 5*time.Second)
+		}},
 		{"the longest fault", 0.08, func(p Plan, _ *Setup) bool { return hasLongestFault(p) }},
 		{"the longest fault on the longest paths", 0.015, func(p Plan, su *Setup) bool {
 			return hasLongestFault(p) && hasLongestPaths(su, pathsEqual)
