@@ -48,8 +48,8 @@ func (s *simulation) checkRestartIsTakenBack(p *process) {
 		"%s restarts after %s, but is not taken back", p.Name, away.length())
 }
 
-// maxDowntimeForReturn returns the longest time after a crash at which a restarted process has to be
-// taken back. Without a label, its peers need some reconnect pings within GossipToTheDeadTime.
+// maxDowntimeForReturn returns the longest time after a crash at which a restarted process has to
+// be taken back. Without a label, its peers need some reconnect pings within GossipToTheDeadTime.
 func (su *Setup) maxDowntimeForReturn() time.Duration {
 	if su.config.Label != "" {
 		return maxHealedFault

@@ -24,8 +24,8 @@ const (
 	lowerRoundTripChance    = 0.12 // for a limit that one of roundTripConditions sets
 )
 
-// With maxLastMessages messages that take lastMessageDelay each, a node's backlog is just inside both
-// limits of the wait in Shutdown.
+// With maxLastMessages messages that take lastMessageDelay each, a node's backlog is just inside
+// both limits of the wait in Shutdown.
 const (
 	lastMessageDelay = maxDrainStall * 95 / 100
 	maxLastMessages  = int(maxDrainTime / lastMessageDelay)

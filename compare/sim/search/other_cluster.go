@@ -1,6 +1,7 @@
 package search
 
-// This file runs a second cluster that shares a pool of names and addresses with the plan's cluster.
+// This file runs a second cluster that shares a pool of names and addresses with the plan's
+// cluster.
 
 import (
 	"fmt"
@@ -12,13 +13,13 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// otherClusterMeta is the metadata of the other cluster's processes. Nothing else distinguishes them
-// from the members whose names and addresses they have taken.
+// otherClusterMeta is the metadata of the other cluster's processes. Nothing else distinguishes
+// them from the members whose names and addresses they have taken.
 const otherClusterMeta = "other cluster"
 
-// otherCluster is the application of all processes of the second cluster. They have the version under
-// test, and the configuration and the keys of the plan's cluster. If that cluster has a label, they
-// have a different one. They do not send user messages, and their user state is empty.
+// otherCluster is the application of all processes of the second cluster. They have the version
+// under test, and the configuration and the keys of the plan's cluster. If that cluster has a
+// label, they have a different one. They do not send user messages, and their user state is empty.
 type otherCluster struct {
 	node.NoDelegate
 	sim *simulation
@@ -96,7 +97,8 @@ func (c *otherCluster) start(name string, addr netip.AddrPort) (n node.Node, cra
 	return n, crash
 }
 
-// awaitDeath waits until the other cluster has reported a member as gone, and reports whether it has.
+// awaitDeath waits until the other cluster has reported a member as gone, and reports whether it
+// has.
 func (c *otherCluster) awaitDeath() (hasDeath bool) {
 	s := c.sim
 	for began := s.Net.Now(); s.mayWait(began); s.advance(time.Second) {
