@@ -35,5 +35,5 @@ func TestWorseLabelsCoverExactlyTheWorseResults(t *testing.T) {
 			}
 		}
 	}
-	require.ElementsMatch(t, recorded, slices.Collect(maps.Keys(worseLabels)), "update worse_labels.go")
+	require.ElementsMatch(t, recorded, slices.AppendSeq(slices.Clone(noisyResults), maps.Keys(worseLabels)), "update worse_labels.go")
 }

@@ -188,6 +188,9 @@ func renderWorse(files []resultFile) (string, error) {
 			if original, isRepeat := repeatedResults[r.label]; isRepeat && isShown[original] {
 				continue
 			}
+			if slices.Contains(noisyResults, r.label) {
+				continue
+			}
 			isShown[r.label] = true
 			rows = append(rows, []string{link, cmp.Or(worseLabels[r.label], r.label), r.reference, r.ours})
 			link = ""
