@@ -279,10 +279,10 @@ func TestResolverConfigUnusableFallsBackToSystem(t *testing.T) {
 			require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 		}
 		if text == "" {
-			require.Contains(t, out.String(), "[DEBUG] memberlist: Name servers do not answer addr=web.example.com: ")
+			require.Contains(t, out.String(), "[DEBUG] memberlist: No response from the name servers addr=web.example.com: ")
 			continue
 		}
-		require.Equal(t, 1, strings.Count(out.String(), "[WARN] memberlist: Config.DNSConfigPath is of no use"))
+		require.Equal(t, 1, strings.Count(out.String(), "[WARN] memberlist: Config.DNSConfigPath is not usable"))
 		require.Contains(t, out.String(), text)
 	}
 }
@@ -373,7 +373,7 @@ func TestResolverBoundsWaitForUnresponsiveServer(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 				require.Equal(t, want, time.Since(start), "%+v", test)
-				require.Contains(t, out.String(), "Name servers do not answer")
+				require.Contains(t, out.String(), "No response from the name servers")
 			}
 			serveDNSOverPipe(t, r, func(server net.Conn) { _, _ = io.Copy(io.Discard, server) })
 			silent()

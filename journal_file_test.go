@@ -89,7 +89,7 @@ func TestJournalFileDamagedIsReplacedForeignIsKept(t *testing.T) {
 				return err == nil && ok && len(past.Notes) == 1 && past.Notes[0].Node == "a"
 			})
 		} else {
-			waitUntil(t, waitLimit, name, func() bool { return len(lines.containing("Journal file cannot be used")) == 1 })
+			waitUntil(t, waitLimit, name, func() bool { return len(lines.containing("Journal file", "is not usable")) == 1 })
 			require.Empty(t, lines.containing("<nil>"), name)
 		}
 		require.NoError(t, m.Shutdown())

@@ -47,7 +47,7 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 		}
 		write(firstKey, secondKey)
 		requireKeys(firstKey, secondKey)
-		wantLine := fmt.Sprintf("[INFO] memberlist: The keys of %s have changed to [%s %s]; the first one encrypts\n",
+		wantLine := fmt.Sprintf("[INFO] memberlist: Reloaded the key file %s: the keys are now [%s %s], and the first is the primary key\n",
 			path, KeyFingerprint(firstKey), KeyFingerprint(secondKey))
 		require.Equal(t, len(nodes), strings.Count(logs.String(), wantLine), logs.String())
 		decrypted := nodes[0].KeyringStatus()[0].Packets
@@ -59,11 +59,11 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 		require.NoError(t, os.Remove(path))
 		time.Sleep(pause)
 		requireKeys(secondKey, firstKey)
-		require.Equal(t, len(nodes), strings.Count(logs.String(), "the keys remain as they were"))
+		require.Equal(t, len(nodes), strings.Count(logs.String(), "Failed to reload the key file"))
 		require.NoError(t, os.WriteFile(path, []byte("nonsense"), 0o600))
 		time.Sleep(pause)
 		requireKeys(secondKey, firstKey)
-		require.Equal(t, 2*len(nodes), strings.Count(logs.String(), "the keys remain as they were"))
+		require.Equal(t, 2*len(nodes), strings.Count(logs.String(), "Failed to reload the key file"))
 		write(secondKey)
 		requireKeys(secondKey)
 		write(secondKey, []byte(hex.EncodeToString(secondKey)))

@@ -596,7 +596,7 @@ func TestLogStructuredRecordsHaveAttributes(t *testing.T) {
 		require.Equal(t, slog.LevelError, level)
 		require.Equal(t, "127.0.0.1:3", attrs["addr"])
 		require.ErrorIs(t, attrs["err"].(error), ErrDecrypt)
-		level, attrs = records.find("Declaring a suspect failed")
+		level, attrs = records.find("Declaring a suspect dead")
 		require.Equal(t, slog.LevelInfo, level)
 		require.Equal(t, map[string]any{
 			"node": "silent", "addr": "127.0.0.1:4", "incarnation": uint64(1), "confirmations": int64(0),

@@ -67,7 +67,7 @@ func TestLogReportsUnreachableSeedsOnce(t *testing.T) {
 		lines := new(logBuffer)
 		c.addNode("a", func(cfg *memberlist.Config) { cfg.LogOutput, cfg.Seeds = lines, []string{"127.0.0.1:99"} })
 		time.Sleep(10 * time.Minute)
-		require.Len(t, lines.containing("[INFO]", "Alone: none of the seeds answers"), 1)
+		require.Len(t, lines.containing("[INFO]", "Alone: no seed is reachable"), 1)
 	})
 }
 
@@ -79,7 +79,7 @@ func TestLogDistinguishesRejectingFromUnreachableSeeds(t *testing.T) {
 		}).LocalNode().Address()
 		duplicate := c.addNode("alone").LocalNode().Address()
 		for seed, want := range map[string]string{
-			"127.0.0.1:9999": "Alone: none of the seeds answers",
+			"127.0.0.1:9999": "Alone: no seed is reachable",
 			encrypted:        "Alone: no seed could be joined",
 			duplicate:        "Alone: no seed could be joined",
 		} {
