@@ -155,7 +155,7 @@ func TestTLSConfigIsValidated(t *testing.T) {
 	ca := newTestCA(t)
 	good := ca.config("a")
 	for want, config := range map[string]*TLSTransportConfig{
-		"TLS is missing":       {},
+		"configuration is nil": {},
 		"set only one of them": {TLS: good, GetTLS: func() (*tls.Config, error) { return good, nil }},
 		"no certificate":       {TLS: &tls.Config{RootCAs: ca.pool()}},
 		"GetClientCertificate": {TLS: &tls.Config{
@@ -374,7 +374,7 @@ func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 			wrong: func(n *tlsNet, c *TLSTransportConfig) {
 				c.TLS.Certificates = newTestCA(n.t).config("bad", loopbackHost).Certificates
 			},
-			fromBad: "refuses the certificate of this node: remote error: tls: unknown certificate authority",
+			fromBad: "rejected the certificate of this node: remote error: tls: unknown certificate authority",
 			toBad:   "x509: certificate signed by unknown authority",
 		},
 	} {

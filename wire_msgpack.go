@@ -238,7 +238,7 @@ func shallowSize(b []byte) (size, inner uint64, err error) {
 	case first < mpNil:
 		return 1 + uint64(first&0x1f), 0, nil
 	case first == mpUnused:
-		return 0, 0, fmt.Errorf("%w: byte %#x begins no value", ErrMalformed, first)
+		return 0, 0, fmt.Errorf("%w: byte %#x does not begin a value", ErrMalformed, first)
 	}
 	form := mpForms[first-mpNil]
 	head := 1 + form.length

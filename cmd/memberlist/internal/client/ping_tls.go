@@ -66,7 +66,7 @@ func (p *Pinger) verifyUnnamedNode(ctx context.Context, name string, at netip.Ad
 	switch {
 	case err == nil:
 		_ = conn.Close()
-	case !strings.Contains(err.Error(), "refuses this node"): // a VerifyPeer may insist on a name
+	case !strings.Contains(err.Error(), "rejected this node"): // a VerifyPeer may insist on a name
 		return err
 	}
 	return nil
