@@ -47,12 +47,12 @@ func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 	}
 }
 
-// commandInNamespaces returns a command that runs as root of new user, network and mount
+// commandInNamespaces returns a command that runs as root of new user, network, mount and UTS
 // namespaces.
 func commandInNamespaces(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{
-		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET | syscall.CLONE_NEWNS,
+		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS,
 		UidMappings: []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}},
 		GidMappings: []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}},
 	}

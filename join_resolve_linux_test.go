@@ -5,7 +5,10 @@ package memberlist
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -68,6 +71,50 @@ func TestResolverFollowsSystemConfiguration(t *testing.T) {
 		}
 		require.ElementsMatch(t, test.want, got, test.entry)
 		require.LessOrEqual(t, len(queries())-before, test.questions, "%s: %s", test.entry, queries()[before:])
+	}
+}
+
+// seedZone returns records for the node seed on 127.0.0.1: the host seed.site.test, and the service
+// _gossip._tcp.site.test.
+func seedZone(seed *Memberlist) dnsZone {
+	const service, host = "_gossip._tcp.site.test.", "seed.site.test."
+	return dnsZone{
+		service + " SRV": {fmt.Sprintf("%s 5 IN SRV 0 1 %d %s", service, seed.LocalNode().Port, host)},
+		host + " A":      {host + " 5 IN A 127.0.0.1"},
+		host + " AAAA":   {},
+	}
+}
+
+// Without a search list, a short name is looked up in the domain of the machine's host name.
+func TestResolverSearchesDomainOfHostName(t *testing.T) {
+	t.Parallel()
+	const server = "nameserver 127.0.0.1\n"
+	if !inResolverNamespace(t, server, "127.0.0.1 localhost\n") {
+		return
+	}
+	require.NoError(t, syscall.Sethostname([]byte("node1.site.test")))
+	seed := createOnLoopback(t, loopbackConfig("seed"))
+	startNameServer(t, "127.0.0.1:53", seedZone(seed), "tcp", "udp")
+	const service = "dnssrv+_gossip._tcp"
+	host := fmt.Sprintf("seed:%d", seed.LocalNode().Port)
+	for name, test := range map[string]struct {
+		file    string // content of the file at DNSConfigPath, or empty for the system's file
+		entry   string
+		isFound bool
+	}{
+		"system service":    {"", service, true},
+		"custom service":    {server, service, true},
+		"custom host":       {server, host, true},
+		"empty search list": {server + "search .\n", service, true},
+		"other search list": {server + "search other.test\n", service, false},
+	} {
+		cfg := loopbackConfig(name)
+		if test.file != "" {
+			cfg.DNSConfigPath = filepath.Join(t.TempDir(), "resolv.conf")
+			require.NoError(t, os.WriteFile(cfg.DNSConfigPath, []byte(test.file), 0o600))
+		}
+		_, err := createOnLoopback(t, cfg).Join([]string{test.entry})
+		require.Equal(t, test.isFound, err == nil, "%s: %v", name, err)
 	}
 }
 

@@ -287,7 +287,8 @@ func isDefinitive(resp *dns.Msg) bool {
 
 // loadDNSConfig reads the file at r.configPath. Servers are returned as "host:port", because each
 // may have its own port. Unless the file sets a timeout, it is defaultDNSTimeout or
-// Config.TCPTimeout, whichever is shorter, but at least a second.
+// Config.TCPTimeout, whichever is shorter, but at least a second. Unless the file has a search list,
+// the domain of the machine's host name takes its place, as in Go's resolver.
 func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 	const maxFileSize = 1 << 20
 	file := readFile(r.configPath, maxFileSize, false)
@@ -306,6 +307,10 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 	if len(config.Servers) == 0 {
 		return nil, fmt.Errorf("no name server in %s", r.configPath)
 	}
+	config.Search = slices.DeleteFunc(config.Search, func(domain string) bool { return domain == "." })
+	if len(config.Search) == 0 {
+		config.Search = r.defaultSearchList()
+	}
 	config.Timeout = min(config.Timeout, maxDNSTimeoutSeconds)
 	config.Attempts = min(config.Attempts, maxDNSAttempts)
 	for i, server := range config.Servers {
@@ -316,6 +321,17 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 		config.Servers[i] = net.JoinHostPort(host, port)
 	}
 	return config, nil
+}
+
+// defaultSearchList returns the domain of the machine's host name, which is everything after the
+// first dot (resolv.conf(5)). It returns nil if the name is unknown or does not have a domain.
+func (r *resolver) defaultSearchList() []string {
+	name, err := r.hostname()
+	_, domain, _ := strings.Cut(name, ".")
+	if err != nil || domain == "" {
+		return nil
+	}
+	return []string{domain}
 }
 
 // recordsOfType returns a new slice with the records that have the given type.

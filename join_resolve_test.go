@@ -43,6 +43,7 @@ func testResolver(t *testing.T, path string, s *fakeSystemResolver) (*resolver, 
 	r.tcpHeadStart = testTCPHeadStart
 	r.systemIPs, r.systemSRV = s.lookupIPs, s.lookupSRV
 	r.hostsFileIPs = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
+	r.hostname = func() (string, error) { return "node", nil }
 	if path == "" {
 		r.dial = failDial
 	}
