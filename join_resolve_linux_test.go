@@ -4,7 +4,9 @@ package memberlist
 // resolver configuration and can use the default port.
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -115,6 +117,36 @@ func TestResolverSearchesDomainOfHostName(t *testing.T) {
 		}
 		_, err := createOnLoopback(t, cfg).Join([]string{test.entry})
 		require.Equal(t, test.isFound, err == nil, "%s: %v", name, err)
+	}
+}
+
+// The application replaces net.DefaultResolver after Create. The system's name server denies every
+// name, and only the new resolver reaches the server that has the records.
+func TestResolverUsesReplacedDefaultResolver(t *testing.T) {
+	t.Parallel()
+	if !inResolverNamespace(t, "nameserver 127.0.0.1\n", "127.0.0.1 localhost\n") {
+		return
+	}
+	seed := createOnLoopback(t, loopbackConfig("seed"))
+	startNameServer(t, "127.0.0.1:53", dnsZone{}, "tcp", "udp")
+	server, _ := startNameServer(t, "127.0.0.1:0", seedZone(seed), "tcp", "udp")
+	const service = "dnssrv+_gossip._tcp.site.test"
+	withoutServers := loopbackConfig("SRV fallback")
+	withoutServers.DNSConfigPath = filepath.Join(t.TempDir(), "missing")
+	entries := map[*Memberlist]string{
+		createOnLoopback(t, loopbackConfig("host")): fmt.Sprintf("seed.site.test:%d", seed.LocalNode().Port),
+		createOnLoopback(t, loopbackConfig("SRV")):  service,
+		createOnLoopback(t, withoutServers):         service,
+	}
+	net.DefaultResolver = &net.Resolver{
+		PreferGo: true,
+		Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return (&net.Dialer{Resolver: new(net.Resolver)}).DialContext(ctx, network, server)
+		},
+	}
+	for m, entry := range entries {
+		_, err := m.Join([]string{entry})
+		require.NoError(t, err, m.LocalNode().Name)
 	}
 }
 

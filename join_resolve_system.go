@@ -1,13 +1,37 @@
 package memberlist
 
-// This file makes the SRV lookups of Go's resolver end with their context.
+// This file performs lookups with Go's resolver, and makes its SRV lookups end with their context.
 
 import (
+	"cmp"
 	"context"
 	"net"
+	"net/netip"
 	"os"
 	"runtime"
 )
+
+// systemResolver returns net.DefaultResolver. Like package net, callers read it for each lookup,
+// because an application can replace it after Create.
+func systemResolver() *net.Resolver { return cmp.Or(net.DefaultResolver, new(net.Resolver)) }
+
+// lookupSystemIPs looks up the addresses of host with the system resolver.
+func lookupSystemIPs(ctx context.Context, network, host string) ([]netip.Addr, error) {
+	return systemResolver().LookupNetIP(ctx, network, host)
+}
+
+// lookupSystemSRV looks up SRV records with the system resolver.
+func lookupSystemSRV(ctx context.Context, service, proto, name string) (string, []*net.SRV, error) {
+	return cancelableSRVResolver(systemResolver()).LookupSRV(ctx, service, proto, name)
+}
+
+// dialSystemNameServer connects to a name server in the same way as the system resolver.
+func dialSystemNameServer(ctx context.Context, network, addr string) (net.Conn, error) {
+	if dial := systemResolver().Dial; dial != nil {
+		return dial(ctx, network, addr)
+	}
+	return new(net.Dialer).DialContext(ctx, network, addr)
+}
 
 // cancelableSRVResolver returns a resolver like system whose SRV lookups end with their context.
 // Go's own resolver otherwise waits for the response to its current query, and would outlive
