@@ -62,6 +62,9 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 	if err != nil {
 		return nil, nil, errNoNameServers
 	}
+	if r.hasLoggedFault.Swap(false) {
+		r.log.write(dnsConfigRepaired, r.configPath)
+	}
 	l := &dnsLookup{
 		resolver: r, servers: config.Servers, hasResponded: make(map[serverAndType]bool),
 		timeout: time.Duration(config.Timeout) * time.Second, numAttempts: config.Attempts,

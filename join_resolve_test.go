@@ -80,6 +80,22 @@ func TestResolverSkipsLookupOfIPLiterals(t *testing.T) {
 	require.NotContains(t, out.String(), "[DEBUG]")
 }
 
+// The file at DNSConfigPath appears only after the node has started.
+func TestResolverLogsRepairOfDNSConfig(t *testing.T) {
+	server, _ := startNameServer(t, "127.0.0.1:0", dnsZone{}, "tcp", "udp")
+	path := filepath.Join(t.TempDir(), "resolv.conf")
+	r, out := testResolver(t, path, &fakeSystemResolver{})
+	numRepairs := func() int {
+		_, _ = r.resolve(t.Context(), "web.example.com.", false)
+		return strings.Count(out.String(), "[INFO] memberlist: DNSConfigPath is usable again path="+path)
+	}
+	require.Zero(t, numRepairs())
+	require.NoError(t, os.Rename(writeResolvConf(t, server), path))
+	for range 2 {
+		require.Equal(t, 1, numRepairs())
+	}
+}
+
 // An entry without a port defaults to BindPort, unless the system chose the local port, which other
 // nodes would not share.
 func TestResolverDefaultPortFollowsBindPort(t *testing.T) {

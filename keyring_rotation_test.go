@@ -71,6 +71,35 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 	})
 }
 
+// The repair of a key file is logged once, whether or not the keys have changed.
+func TestKeyFileRepairIsLogged(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "keys")
+		write := func(text string) {
+			require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+			time.Sleep(10 * time.Second)
+			synctest.Wait()
+		}
+		write(hex.EncodeToString(firstKey))
+		ring, err := KeyFile(path)
+		require.NoError(t, err)
+		lines := new(logBuffer)
+		newTestCluster(t).addNode("n1", func(cfg *Config) {
+			cfg.Keyring = ring
+			cfg.LogOutput = lines
+		})
+		repaired := "[INFO] memberlist: Key file is usable again path=" + path
+		for i, key := range [][]byte{firstKey, secondKey} {
+			write("nonsense")
+			requireLen(t, lines.containing(repaired), i)
+			write(hex.EncodeToString(key))
+			requireLen(t, lines.containing(repaired), i+1)
+		}
+		write(hex.EncodeToString(firstKey))
+		requireLen(t, lines.containing(repaired), 2)
+	})
+}
+
 // RotateKey works with a Keyring that is backed by a file. Its result lasts until the keys in the
 // file change; editing only a comment does not undo it.
 func TestRotateKeyWithKeyFile(t *testing.T) {
