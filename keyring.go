@@ -10,6 +10,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -68,7 +69,7 @@ func ValidateKey(key []byte) error {
 	case 16, 24, 32:
 		return nil
 	}
-	return errKeySize
+	return fmt.Errorf("%w, got %d bytes", errKeySize, len(key))
 }
 
 // AddKey adds a key, which is then available for decryption. The first key added to an empty

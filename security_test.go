@@ -112,7 +112,7 @@ func TestEncryptionRejectsShortPayloads(t *testing.T) {
 			_, _, err := decryptBox(nil, box[:size], ring, 0, nil)
 			require.ErrorIs(t, err, ErrDecrypt)
 			if size > 0 {
-				require.EqualError(t, err, fmt.Sprintf("payload is too small to decrypt: %d", size))
+				require.EqualError(t, err, fmt.Sprintf("payload is too small to decrypt: %d bytes, at least %d", size, minLen))
 			}
 		}
 	}

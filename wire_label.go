@@ -25,6 +25,11 @@ var (
 	errLabelStreamTruncated = newKindError(ErrMalformed, "cannot decode label; stream has been truncated")
 )
 
+// errLabelTooLong returns the error for a label that exceeds LabelMaxSize.
+func errLabelTooLong(label string) error {
+	return newKindError(ErrTooLarge, "label %q is too long: %d bytes, at most %d", label, len(label), LabelMaxSize)
+}
+
 // AddLabelHeaderToPacket returns a new packet that consists of a label header followed by buf. If
 // the label is empty, it returns buf itself. If the label is longer than [LabelMaxSize] bytes, the
 // error matches [ErrTooLarge].
@@ -35,7 +40,7 @@ func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
 		return buf, nil
 	}
 	if len(label) > LabelMaxSize {
-		return nil, newKindError(ErrTooLarge, "label %q is too long", label)
+		return nil, errLabelTooLong(label)
 	}
 	packet := append([]byte{byte(labelMsg), byte(len(label))}, label...) // W38
 	return append(packet, buf...), nil

@@ -30,7 +30,7 @@ func TestAddLabelHeaderToPacket(t *testing.T) {
 	require.Equal(t, "\xf4\xff"+longest, string(got))
 
 	_, err = AddLabelHeaderToPacket(packet, longest+"x")
-	require.EqualError(t, err, `label "`+longest+`x" is too long`)
+	require.EqualError(t, err, `label "`+longest+`x" is too long: 256 bytes, at most 255`)
 	require.ErrorIs(t, err, ErrTooLarge)
 }
 
