@@ -10,7 +10,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -69,7 +68,7 @@ func ValidateKey(key []byte) error {
 	case 16, 24, 32:
 		return nil
 	}
-	return fmt.Errorf("%w, got %d bytes", errKeySize, len(key))
+	return errKeySize // applications compare the whole text, which hashicorp/memberlist has too
 }
 
 // AddKey adds a key, which is then available for decryption. The first key added to an empty

@@ -88,7 +88,7 @@ func TestErrorTextsAreCompatible(t *testing.T) {
 	short := loopbackConfig("short", &logged)
 	short.SecretKey = []byte("too short")
 	_, err = memberlist.Create(short)
-	require.ErrorContains(t, err, "key size must be 16, 24 or 32 bytes")
+	require.EqualError(t, err, "key size must be 16, 24 or 32 bytes")
 
 	n, err := first.Join([]string{"127.0.0.1:1", "127.0.0.1:2"})
 	require.Zero(t, n)
