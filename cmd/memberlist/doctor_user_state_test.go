@@ -4,6 +4,7 @@ package main
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -40,5 +41,54 @@ func TestDoctorComparesUserStates(t *testing.T) {
 				require.Equal(t, test.want, findings["state"].Nodes)
 			})
 		})
+	}
+}
+
+// The states of two sides that cannot exchange them differ for that reason alone.
+func TestDoctorComparesUserStatesWithinEachSide(t *testing.T) {
+	for name, change := range map[string]func(*memberlist.Config){
+		"listed as dead": func(*memberlist.Config) {},
+		"dropped":        withoutReconnecting,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				lengths := map[string]int{"a": 100_000, "b": 100_000, "c": 50_000, "d": 50_000, "e": 8000}
+				nodes := n.startCluster([]string{"a", "b", "c", "d", "e"}, change, withStateLengths(lengths))
+				for _, one := range []string{"a", "b"} {
+					for _, other := range []string{"c", "d", "e"} {
+						n.Cut(one, other)
+						n.Cut(other, one)
+					}
+				}
+				time.Sleep(2 * time.Minute)
+				state := n.runDoctor(addrOf(nodes[0]), addrOf(nodes[2]))["state"]
+				require.Equal(t, []string{"e"}, state.Nodes)
+				require.Contains(t, state.Text, "50000 bytes on c, but only 8000 on e")
+			})
+		})
+	}
+}
+
+func TestDoctorAttributesSmallStateToBlockedTCP(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		lengths := map[string]int{"a": 100_000, "b": 100_000, "c": 8000}
+		nodes := n.startCluster([]string{"a", "b"}, withStateLengths(lengths))
+		c := n.startNode("c", withStateLengths(lengths), func(cfg *memberlist.Config) {
+			endpointOf(cfg).blocksOutboundTCP = true
+		})
+		join(t, nodes[0], c)
+		time.Sleep(5 * time.Minute)
+		findings := n.runDoctor(addrOf(nodes[0]))
+		require.Equal(t, []string{"c"}, findings["tcp"].Nodes)
+		require.Equal(t, []string{"c"}, findings["state"].Nodes)
+		require.NotContains(t, findings["state"].Advice, "MaxBytes")
+	})
+}
+
+// withStateLengths gives each node a user state whose length is looked up by the node's name.
+func withStateLengths(lengths map[string]int) func(*memberlist.Config) {
+	return func(cfg *memberlist.Config) {
+		length := lengths[cfg.Name]
+		cfg.Delegate = &memberlist.Broadcaster{State: func() []byte { return make([]byte, length) }}
 	}
 }

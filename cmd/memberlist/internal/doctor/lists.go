@@ -70,6 +70,12 @@ func (l *nodeList) get(name string) (state memberlist.NodeStateType, addr string
 	return memberlist.NodeStateType(l.states[number] - 1), addr, true
 }
 
+// hasAlive reports whether the list has the named node as alive.
+func (l *nodeList) hasAlive(name string) bool {
+	state, _, listed := l.get(name)
+	return listed && state == memberlist.StateAlive
+}
+
 // accuses reports whether the list has the named node as suspect or dead.
 func (l *nodeList) accuses(name string) bool {
 	state, _, listed := l.get(name)
