@@ -15,6 +15,9 @@ import (
 // isConfirmed reports whether other evidence confirms a report that has no trusted entries. earlier
 // holds the member's outages before that report.
 func (ev *evidence) isConfirmed(r *deathReport, earlier []*outage) bool {
+	if r.entries[0].reason == memberlist.ReasonLeft { // the member announced it, whoever recorded it
+		return true
+	}
 	name := r.entries[0].about
 	returnedAt := ev.returnAfter(r.entries)
 	isLatest := r == ev.reports[name][len(ev.reports[name])-1]

@@ -63,6 +63,19 @@ func (s scenario) dies(name string, second, back float64, others ...string) {
 	}
 }
 
+// leaves records in the journals of others that a member left at the given second. Unless back is
+// 0, they also record that the member rejoined at that second.
+func (s scenario) leaves(name string, second, back float64, others ...string) {
+	for _, by := range others {
+		s.add(by, journalEntry{
+			about: name, source: name, firstAt: at(second), at: at(second), reason: memberlist.ReasonLeft, to: memberlist.StateLeft,
+		})
+		if back > 0 {
+			s.add(by, journalEntry{about: name, source: name, firstAt: at(back), at: at(back), from: memberlist.StateLeft})
+		}
+	}
+}
+
 // suspects has every other member record a suspicion, which is refuted after the given number of
 // seconds unless that is 0.
 func (s scenario) suspects(name, accuser string, second, refutedAfter float64) {

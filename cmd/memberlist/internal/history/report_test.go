@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
 )
 
 // The period without incidents reaches back only as far as the journals do.
@@ -37,4 +39,14 @@ func TestWhyShortListEndsWithRunnableCommand(t *testing.T) {
 	report := &Report{incidents: []incident{{Nodes: []string{"-web 1"}}}}
 	report.writeSummaries(&out, Invocation{Target: "10.0.0.5"})
 	require.Contains(t, out.String(), ": memberlist why -- 10.0.0.5 '-web 1'\n")
+}
+
+// A member announces its own leave, so the record holds even if its observer had no acks.
+func TestWhyReportsLeaveSeenOnlyWithoutAcks(t *testing.T) {
+	s := newScenario("a", "b")
+	s.leaves("x", 100, 0, "a")
+	s.observe("a", 101, 8, memberlist.ReasonHeardNobody, "a", "")
+	incidents := s.explain()
+	require.Equal(t, []string{"left"}, kindsOf(incidents))
+	require.Equal(t, []string{"x"}, incidents[0].Nodes)
 }
