@@ -17,8 +17,11 @@
 package history
 
 import (
+	"maps"
 	"slices"
 	"time"
+
+	"github.com/memberlist/memberlist"
 )
 
 // Survey holds the results of the queries for one report.
@@ -39,10 +42,36 @@ func (s *Survey) Time() time.Time { return s.now }
 func (s *Survey) Explain(names []string, since time.Time) *Report {
 	ev := s.evidence()
 	isNamed := func(name string) bool { return len(names) == 0 || slices.Contains(names, name) }
-	incidents := slices.DeleteFunc(ev.incidents(ev.diagnose(), s.now), func(found incident) bool {
+	outages := ev.diagnose()
+	unexplained := s.unexplained(outages)
+	maps.DeleteFunc(unexplained, func(name string, _ memberlist.NodeStateType) bool { return !isNamed(name) })
+	incidents := slices.DeleteFunc(ev.incidents(outages, s.now), func(found incident) bool {
 		return found.To.Before(since) || !slices.ContainsFunc(found.Nodes, isNamed)
 	})
-	return &Report{survey: s, names: names, since: since, incidents: incidents}
+	return &Report{survey: s, names: names, since: since, incidents: incidents, unexplained: unexplained}
+}
+
+// unexplained returns the states of the nodes that are not listed as alive, were not queried, and
+// have no outage that accounts for their state, as when a full journal has dropped their leaves.
+func (s *Survey) unexplained(outages []*outage) map[string]memberlist.NodeStateType {
+	states := make(map[string]memberlist.NodeStateType)
+	if s.listed.List == nil {
+		return states
+	}
+	for i := range s.listed.Nodes {
+		if n := &s.listed.Nodes[i]; n.State != memberlist.StateAlive {
+			states[n.Name] = n.State
+		}
+	}
+	for _, o := range s.observers {
+		delete(states, o.name)
+	}
+	for _, o := range outages {
+		if o.phase == phaseSuspect || o.phase == phaseGone {
+			delete(states, o.name)
+		}
+	}
+	return states
 }
 
 // evidence returns the indexed content of the journals.

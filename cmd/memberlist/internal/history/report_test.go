@@ -3,6 +3,7 @@ package history
 // This file tests the text of a report.
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 // The period without incidents reaches back only as far as the journals do.
@@ -49,4 +51,48 @@ func TestWhyReportsLeaveSeenOnlyWithoutAcks(t *testing.T) {
 	incidents := s.explain()
 	require.Equal(t, []string{"left"}, kindsOf(incidents))
 	require.Equal(t, []string{"x"}, incidents[0].Nodes)
+}
+
+// requireInBothFormats checks that the text and the JSON of a report contain a sentence.
+func requireInBothFormats(t *testing.T, report *Report, sentence string) {
+	t.Helper()
+	var asText, asJSON strings.Builder
+	report.WriteText(&asText, Invocation{})
+	require.NoError(t, report.WriteJSON(&asJSON))
+	require.Contains(t, asText.String(), sentence)
+	require.Contains(t, asJSON.String(), sentence)
+}
+
+func TestWhyNamesListedMembersWithoutIncident(t *testing.T) {
+	s := newScenario("a", "b")
+	s.leaves("recorded", 3590, 0, "a")
+	s.fails("b", memberlist.StateAlive, queryRefused)
+	survey := s.survey()
+	survey.numMembers = 10
+	survey.listed.List = new(client.List)
+	for name, state := range map[string]memberlist.NodeStateType{
+		"recorded": memberlist.StateLeft, "x": memberlist.StateLeft, "y": memberlist.StateLeft, "z": memberlist.StateDead,
+	} {
+		survey.listed.Nodes = append(survey.listed.Nodes, memberlist.NodeState{Node: memberlist.Node{Name: name}, State: state})
+	}
+	report := survey.Explain(nil, time.Time{})
+	requireInBothFormats(t, report, "Queried 2 of 10 members")
+	requireInBothFormats(t, report, "b refused the connection, although it is listed as alive.")
+	requireInBothFormats(t, report, "x and y are listed as left, but the journals do not show when or why.")
+	requireInBothFormats(t, report, "z is listed as dead, but the journals do not show when or why.")
+
+	// The filters omit members on request.
+	var out strings.Builder
+	survey.Explain([]string{"recorded", "y"}, survey.now).WriteText(&out, Invocation{})
+	require.Contains(t, out.String(), "\ny is listed as left")
+	require.NotContains(t, out.String(), "z is listed")
+	require.NotContains(t, out.String(), "To list the members' names")
+}
+
+func TestWhyWarnsOfGapsBesideIncidents(t *testing.T) {
+	s := newScenario("a")
+	for i := range 300 {
+		s.leaves(fmt.Sprint("x", i), 100, 0, "a")
+	}
+	requireInBothFormats(t, s.survey().Explain(nil, time.Time{}), "may omit members")
 }
