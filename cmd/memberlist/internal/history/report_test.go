@@ -53,6 +53,49 @@ func TestWhyReportsLeaveSeenOnlyWithoutAcks(t *testing.T) {
 	require.Equal(t, []string{"x"}, incidents[0].Nodes)
 }
 
+func TestWhyDistinguishesRollingRestartFromFullStop(t *testing.T) {
+	const left = "w0, w1, w2 and w3 left the cluster gracefully"
+	for _, c := range []struct {
+		downtime float64 // of each member, in seconds; one leaves every 3 s
+		want     string
+	}{
+		{downtime: 2, want: left + " and rejoined, one at a time. They had all rejoined by 12:01:51."},
+		{downtime: 5, want: left + " and rejoined, at most 2 at a time. They had all rejoined by 12:01:54."},
+		{downtime: 20, want: left + ". They had all rejoined by 12:02:09."},
+	} {
+		s := newScenario("a", "b")
+		for i := range 4 {
+			second := float64(100 + 3*i)
+			s.leaves(fmt.Sprint("w", i), second, second+c.downtime, "a", "b")
+		}
+		require.Equal(t, c.want, s.explain()[0].Text)
+	}
+}
+
+func TestWhyReportsRollingRestartWithoutLeave(t *testing.T) {
+	s := newScenario("a", "w0", "w1", "w2")
+	for i, name := range []string{"w0", "w1", "w2"} {
+		second := float64(100 + 4*i)
+		s.observe("a", second, 0, memberlist.ReasonRefused, name, "")
+		s[name].startedAt = at(second + 2)
+	}
+	require.Contains(t, s.explain()[0].Text, "w0, w1 and w2 restarted, one at a time.")
+}
+
+func TestWhyReportsJoinsDuringRollingReplacement(t *testing.T) {
+	s := newScenario("a", "b")
+	for i := range 3 {
+		second := float64(100 + 3*i)
+		s.leaves(fmt.Sprint("old", i), second, 0, "a", "b")
+		for _, by := range []string{"a", "b"} {
+			joinedAt := at(second - 1)
+			s.add(by, journalEntry{about: fmt.Sprint("new", i), firstAt: joinedAt, at: joinedAt, from: memberlist.StateDead})
+		}
+	}
+	require.Equal(t, "old0, old1 and old2 left the cluster gracefully. Around the same time, 3 other members joined.",
+		s.explain()[0].Text)
+}
+
 // requireInBothFormats checks that the text and the JSON of a report contain a sentence.
 func requireInBothFormats(t *testing.T, report *Report, sentence string) {
 	t.Helper()

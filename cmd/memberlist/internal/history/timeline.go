@@ -5,6 +5,7 @@ package history
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +24,7 @@ func (ev *evidence) timelineText(group []*outage, fill func(string) string, now 
 		parts = []string{t.suspicionText(), ev.dialErrorText(group)}
 	default:
 		parts = []string{t.deathText(), ev.priorStallText(group), t.rejoinText(), ev.dialErrorText(group)}
+		parts = append(parts, ev.newcomersText(group))
 	}
 	for _, part := range parts {
 		if part != "" {
@@ -156,6 +158,30 @@ func (ev *evidence) priorStallText(group []*outage) string {
 		return ""
 	}
 	return "In the preceding minute it had stalled for " + text.Duration(stalled)
+}
+
+// newcomersText returns a sentence if other members joined while several members left for good, as in
+// a rolling update that changes the names, and otherwise "". The group must be sorted by time.
+func (ev *evidence) newcomersText(group []*outage) string {
+	first, last := group[0], group[len(group)-1]
+	if len(group) < 2 || first.kind != kindLeft || first.phase != phaseGone {
+		return ""
+	}
+	margin := ev.intervals(incidentGapIntervals)
+	isNearbyJoin := func(e *journalEntry) bool {
+		// A process that starts records every existing member as a join.
+		isNew := e.isReturn() && e.at > e.observer.startedAt+ev.intervals(staleUpdateIntervals)
+		return isNew && e.at > first.from-margin && e.at < last.from+margin
+	}
+	numJoined := 0
+	for name, entries := range ev.about {
+		isInGroup := func(o *outage) bool { return o.name == name }
+		numJoined += btoi(slices.ContainsFunc(entries, isNearbyJoin) && !slices.ContainsFunc(group, isInGroup))
+	}
+	if numJoined == 0 {
+		return ""
+	}
+	return "Around the same time, " + text.Count(numJoined, "other member") + " joined"
 }
 
 // dialErrorText returns a sentence with the system's errors if the group's members were unreachable
