@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 	"github.com/memberlist/memberlist/cmd/memberlist/internal/text"
 )
 
@@ -64,13 +65,17 @@ func differences(addrs []string, lists [][]nodeInfo) []difference {
 func (c *command) diff(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
-	addrs, _, err := c.parseTargets(ctx, args, 2)
+	addrs, surplus, err := c.parseTargets(ctx, args, 2)
 	if err != nil {
 		return 0, err
 	}
 	wanted, err := selection.compile()
 	if err != nil {
 		return 0, err
+	}
+	if len(surplus) > 0 {
+		fmt.Fprintf(c.errOut, "memberlist diff: skipped %s, because it uses only the first %d of each name\n",
+			text.Count(len(surplus), "SRV record"), client.MaxNodesPerName)
 	}
 	lists := make([][]nodeInfo, len(addrs))
 	for i, addr := range addrs {

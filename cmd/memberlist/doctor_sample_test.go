@@ -4,10 +4,15 @@ package main
 
 import (
 	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist/cmd/memberlist/internal/client"
 )
 
 func TestDoctorFindsDeadMembersWithAnyNumberOfAddresses(t *testing.T) {
@@ -40,4 +45,31 @@ func TestDoctorExaminesEveryGivenAddress(t *testing.T) {
 		}
 		require.Subset(t, kinds, []string{"silent", "views"})
 	})
+}
+
+func TestDoctorSaysThatItReadsSampleOfJournals(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		first := n.startNode("first")
+		for i := range 69 {
+			join(t, n.startNode(fmt.Sprint("n", i)), first)
+		}
+		report := reportIn(t, n.environment(), "-sample", "0", addrOf(first))
+		require.Regexp(t, `the journals of only 6\d of the 70 nodes`, strings.Join(report.Notes, "\n"))
+	})
+}
+
+func TestCommandsSayThatTheySkipSRVRecords(t *testing.T) {
+	t.Parallel()
+	n := newRealTimeNetwork(t)
+	running := n.startNode("a").LocalNode().Port
+	stale := netip.MustParseAddrPort(n.closedAddr()).Port()
+	env := n.environment()
+	env.Resolver = startNameServer(t, slices.Concat(
+		slices.Repeat([]uint16{running}, client.MaxNodesPerName),
+		slices.Repeat([]uint16{stale}, client.MaxNodesPerName+2))...)
+	out, status := runIn(t, env, "diff", "-timeout", generousTimeout.String(), fmt.Sprint("pod.test.:", running), "dnssrv+kv.test.")
+	require.Equal(t, exitOK, status, out)
+	require.Contains(t, out, "skipped 130 SRV records")
+	out, _ = runIn(t, env, "doctor", "-timeout", generousTimeout.String(), "dnssrv+kv.test.")
+	require.Contains(t, out, "skipped 2 SRV records")
 }

@@ -52,6 +52,8 @@ type Observations struct {
 	pass     *passResult // the last pass
 	history  *history.History
 	dropped  []droppedMember
+
+	numSkippedRecords int // the outsiders in SRV records that were not examined
 }
 
 // examiner holds what all steps of Examine share.
@@ -110,7 +112,10 @@ func (e *examiner) runPasses(ctx context.Context) (*Observations, error) {
 	if listerOfDead != "" {
 		targets = append(targets, listerOfDead)
 	}
-	outsiders := slices.Concat(pass.addrsToAdd(), e.findSRVOutsiders(ctx, pass))
+	srvOutsiders := e.findSRVOutsiders(ctx, pass)
+	numAdded := min(len(srvOutsiders), client.MaxNodesPerName)
+	o.numSkippedRecords = len(srvOutsiders) - numAdded
+	outsiders := slices.Concat(pass.addrsToAdd(), srvOutsiders[:numAdded])
 	hasProblem := listerOfDead != "" || pass.showsProblem(time.Now())
 	needsSecondPass := len(outsiders) > 0 || (len(pass.seeds) > 0 && hasProblem)
 	if !needsSecondPass {

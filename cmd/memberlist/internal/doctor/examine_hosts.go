@@ -40,8 +40,7 @@ func (p *checkedNode) chooseAddr(reached string, list *client.List) {
 	}
 }
 
-// findSRVOutsiders returns up to client.MaxNodesPerName of the surplus targets for which the
-// pass does not account at any address.
+// findSRVOutsiders returns the surplus targets for which the pass does not account at any address.
 func (e *examiner) findSRVOutsiders(ctx context.Context, pass *passResult) (outsiders []string) {
 	resolved := make([][]netip.AddrPort, len(e.Surplus))
 	slots := make(chan struct{}, client.MaxNodesPerName)
@@ -56,7 +55,7 @@ func (e *examiner) findSRVOutsiders(ctx context.Context, pass *passResult) (outs
 	}
 	lookups.Wait()
 	for i, target := range e.Surplus {
-		if len(outsiders) < client.MaxNodesPerName && !slices.ContainsFunc(resolved[i], pass.accountsFor) {
+		if !slices.ContainsFunc(resolved[i], pass.accountsFor) {
 			outsiders = append(outsiders, target)
 		}
 	}

@@ -54,6 +54,12 @@ func TestFindOutsiders(t *testing.T) {
 		pass := &passResult{seeds: []*checkedNode{seed}, given: []*checkedNode{seed}, numMembers: len(members)}
 		require.Equal(t, want, pass.addrsToAdd(), test)
 		require.Equal(t, test.hasNote, outsidersNote(pass) != "", test)
+		if test.hasNote {
+			second := *seed
+			second.name = "second"
+			pass.given = append(pass.given, &second)
+			require.Regexp(t, "kv also has .* second also has", outsidersNote(pass))
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -239,5 +240,17 @@ func TestDoctorStopsReportingLostMemberAfterOneDay(t *testing.T) {
 		s["a"].Started = at(queryTime - 48*3600)
 		s.dies("b", queryTime-age.Seconds(), 0, "a")
 		require.Len(t, droppedMembers(s.history(), new(passResult)), want)
+	}
+}
+
+func TestDoctorWarnsThatFullJournalOmitsDroppedMembers(t *testing.T) {
+	for numDeaths, want := range map[int]bool{3: false, 300: true} {
+		s := newScenario("a")
+		for i := range numDeaths {
+			s.dies(fmt.Sprint("x", i), 100, 0, "a")
+		}
+		o := &Observations{pass: new(passResult), history: s.history()}
+		o.dropped = droppedMembers(o.history, o.pass)
+		require.Equal(t, want, strings.Contains(strings.Join(o.notes(), " "), "may omit other members"))
 	}
 }

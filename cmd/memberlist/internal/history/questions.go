@@ -45,6 +45,11 @@ func (h *History) CountJournals() (numWith, numWithout int) {
 	return numWith, numWithout
 }
 
+// MayHaveGaps reports whether any journal is large enough to have dropped entries.
+func (h *History) MayHaveGaps() bool {
+	return slices.ContainsFunc(h.observers, (*observer).mayHaveGaps)
+}
+
 // Death is the death of a member that has not rejoined, left or been forgotten since.
 type Death struct {
 	Name       string
