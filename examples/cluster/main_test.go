@@ -57,7 +57,8 @@ func TestDemoIndexListsNodesInNumericOrder(t *testing.T) {
 	var want []string
 	for i := 1; i <= 12; i++ {
 		name := fmt.Sprint("node-", i)
-		d.pages.Store(name, http.NotFoundHandler())
+		require.NoError(t, d.start(name))
+		defer d.nodes[name].Shutdown()
 		want = append(want, "/"+name+"/")
 	}
 	index := httptest.NewRecorder()
@@ -84,13 +85,17 @@ func TestDemoPrintsViewsAndServesPages(t *testing.T) {
 	require.Contains(t, output.String(), "  node-1   9 alive\n")
 	require.Contains(t, output.String(), " 8 alive, 1 dead; last broadcast \"hello\"\n")
 	pages := regexp.MustCompile(`http://\S+`).FindString(output.String())
-	for path, want := range map[string]string{"": `<a href="/node-9/">`, "node-1/": "node-2", "node-4/": "left"} {
+	for path, want := range map[string]string{
+		"":        `(?s)node-4</a><td>127.0.0.1:\d+<td>none, because it has stopped.*"/node-9/">.*\d alive`,
+		"node-1/": "node-2",
+		"node-4/": "left",
+	} {
 		response, err := (&http.Client{Timeout: time.Minute}).Get(pages + path)
 		require.NoError(t, err)
 		body, err := io.ReadAll(response.Body)
 		require.NoError(t, err)
 		require.NoError(t, response.Body.Close())
-		require.Contains(t, string(body), want)
+		require.Regexp(t, want, string(body))
 	}
 	cancel()
 	require.NoError(t, <-ended)
