@@ -270,7 +270,7 @@ func TestDoctorLimitsClaimantsThatItContacts(t *testing.T) {
 			report := reportIn(t, env, n.serveLists(list))
 			require.Len(t, contacted, client.MaxClaimants)
 			require.Empty(t, report.Findings)
-			require.Equal(t, numClaimants > client.MaxClaimants, strings.Contains(fmt.Sprint(report.Notes), "checks only 256, which is its limit"))
+			require.Equal(t, numClaimants > client.MaxClaimants, strings.Contains(fmt.Sprint(report.Notes), "checks at most 256"))
 		})
 	}
 }

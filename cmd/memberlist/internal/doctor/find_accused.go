@@ -10,7 +10,8 @@ import (
 )
 
 // rejoinAdvice follows the advice to repair the network between two sides of a cluster.
-const rejoinAdvice = "If they have not merged a few minutes after the repair, join them again."
+const rejoinAdvice = "If they have not merged a few minutes after the repair, " +
+	"have a node on one side call Join with an address on the other."
 
 // findAccused finds those of the healthy members that some of the nodes list as suspect or dead.
 // Members with the same accusers share a finding, and so do two groups that accuse each other.
@@ -25,7 +26,7 @@ func findAccused(healthy []string, nodes []*checkedNode) (findings []finding) {
 		accused := text.JoinNames(g.names)
 		by := text.JoinNames(g.by)
 		f := finding{Kind: findingAccused, Nodes: g.names}
-		f.Text = accused + text.Inflect(" {is|are} reachable from here, but ", g.names) +
+		f.Text = accused + text.Inflect(" {is|are} reachable from this host, but ", g.names) +
 			by + text.Inflect(" {lists|list} ", g.by) + text.Inflect("{it|them} as dead or suspect.", g.names)
 		isMutual := all.isMutual(g)
 		switch {
@@ -39,17 +40,17 @@ func findAccused(healthy []string, nodes []*checkedNode) (findings []finding) {
 		case isMutual:
 			f.Nodes = slices.Concat(g.names, g.by)
 			f.Text = "The cluster is partitioned, with " + accused + " on one side and " + by + " on the other. " +
-				"All are reachable from here, but each side lists the other as dead or suspect."
+				"All are reachable from this host, but each side lists the other as dead or suspect."
 			f.Advice = "Check the firewalls, routes and switches between the two sides. " + rejoinAdvice +
 				" Heavy packet loss or slow hosts can have the same effect."
 		case areAccusedElsewhere(g.names, nodes):
-			f.Text += text.Inflect(" That concerns {a former address|former addresses}.", g.names)
+			f.Text += text.Inflect(" {That entry has a former address|Those entries have former addresses}.", g.names)
 			f.Advice = "Check the firewalls and routes between these nodes. " +
 				"If " + by + text.Inflect(" {runs|run} hashicorp/memberlist, ", g.by) +
 				"wait first: by default, it rejects a new address for at least 30 s after the death."
 		case len(g.by) == 1 && len(g.names) > 1:
-			f.Advice = "No other examined member does, so check " + by + " first: " +
-				"its host's inbound and outbound firewall rules. " +
+			f.Advice = "No other examined member agrees, so check " + by + " first, " +
+				"starting with its host's inbound and outbound firewall rules. " +
 				"Otherwise suspect packet loss on its link, or a lack of CPU time."
 		default:
 			f.Advice = "Check the firewalls and routes between these nodes. " +

@@ -38,7 +38,7 @@ func TestDoctorGroupsAccusations(t *testing.T) {
 	}
 	for want, checked := range map[string][]*checkedNode{
 		"The cluster is partitioned, with a and b on one side and c, d and e on the other.": {list("a", "cde"), list("b", "cde"), list("c", "ab"), list("d", "ab"), list("e", "ab")},
-		"b and c are reachable from here, but a lists them as dead or suspect.":             {list("a", "bc"), list("b", ""), list("c", "")},
+		"b and c are reachable from this host, but a lists them as dead or suspect.":        {list("a", "bc"), list("b", ""), list("c", "")},
 	} {
 		got := findAccused([]string{"a", "b", "c", "d", "e"}[:len(checked)], checked)
 		require.Len(t, got, 1)

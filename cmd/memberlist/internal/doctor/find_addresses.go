@@ -79,7 +79,7 @@ func reportUnadvertised(p *checkedNode, running []*checkedNode) finding {
 	if slices.ContainsFunc(running, func(other *checkedNode) bool { return other.addr == advertised }) {
 		// This host, which may be the member's own, can have a route that the peers lack.
 		f.Text = fmt.Sprintf("%s advertises %s, but other members list it at %s. "+
-			"One node responds at both addresses from here.", p.name, advertised, p.addr)
+			"The same node responds at both addresses.", p.name, advertised, p.addr)
 		f.Advice = "If it has moved, the members accept the new address once they reach it there. " +
 			"If this persists, set " + settings + "."
 		return f

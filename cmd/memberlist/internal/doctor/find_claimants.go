@@ -79,8 +79,7 @@ func skippedClaimantsNote(pass *passResult) string {
 	if pass.numSkippedClaimants == 0 {
 		return ""
 	}
-	return fmt.Sprintf("The lists name %d processes that recently used a member's name, but doctor checks only %d, "+
-		"which is its limit. "+
+	return fmt.Sprintf("The lists name %d processes that recently used a member's name, but doctor checks at most %d. "+
 		"The others may be running. To check another random selection, run doctor again.",
 		len(pass.claimants)+pass.numSkippedClaimants, len(pass.claimants))
 }

@@ -141,7 +141,7 @@ func findBlockedPorts(h *history.History, known knownFaults) (findings []finding
 		if len(peers) < 2 || isExplained(b.Name) {
 			continue
 		}
-		f.Text = b.Name + " is reachable from here, but the journals show that " +
+		f.Text = b.Name + " is reachable from this host, but the journals show that " +
 			fmt.Sprintf(format, b.Name, text.JoinNames(peers)) + mostRecently(b.Age)
 		f.Advice += " " + persistsFor(b.MaxAge)
 		findings = append(findings, f)

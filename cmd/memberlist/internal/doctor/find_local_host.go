@@ -27,7 +27,7 @@ func (d *diagnosis) blameLocalHost(findings []finding) []finding {
 	if kind == findingSilent {
 		f.Text = "None of the members on other hosts responds to this host: " + text.JoinNames(names) + "."
 		f.Advice = "Check the firewall and routes of this host first, or run doctor on another host. " +
-			"Do not remove any member until you have. " + advice.Retry
+			"Do not remove any member before that check. " + advice.Retry
 		return slices.Insert(findings, 0, f)
 	}
 

@@ -80,8 +80,8 @@ func findLost(dropped []droppedMember) (findings []finding) {
 			Kind:  findingLost,
 			Nodes: g.names,
 			Text: text.JoinNames(g.names) +
-				text.Inflect(" {responds|respond} from here, but {was|were} declared dead and dropped by ", g.names) +
-				text.JoinNames(g.by) + ", so the cluster is split.",
+				text.Inflect(" {responds|respond} to pings, but {was|were} declared dead and dropped by ", g.names) +
+				text.JoinNames(g.by) + ", so the cluster is partitioned.",
 			Advice: text.Inflect("Unless {it was|they were} removed on purpose, ", g.names) +
 				"check the firewalls and routes between the two sides. " + rejoinAdvice +
 				" After a deliberate removal, no action is needed, and this finding ends " +

@@ -45,7 +45,7 @@ func testCauses(t *testing.T, factor float64) {
 				s.observe("x", 20, 28, memberlist.ReasonHeardNobody, "x", "")
 				s.observe("x", 18.4, 0, memberlist.ReasonDenied, "x", "d")
 			}},
-		{"one-way", "x received packets from other members, but got no response to its own for 28 s.",
+		{"one-way", "x received packets from other members, but its own packets got no response for 28 s.",
 			func(s scenario) {
 				s.observe("x", 20, 28, memberlist.ReasonHeardNobody, "x", "")
 				s.observe("x", -5, 0, memberlist.ReasonDenied, "x", "a")
@@ -70,12 +70,12 @@ func testCauses(t *testing.T, factor float64) {
 				s["x"].startedAt = at(19)
 				s.observe("a", 20, 0, memberlist.ReasonReplaced, "x", "10.9.9.9:7946")
 			}},
-		{"unknown", "x stopped responding to probes, and has no journal for that time.",
+		{"unknown", "x stopped responding to probes, and does not have a journal for that time.",
 			func(s scenario) { s["x"].hasJournal, s["x"].startedAt = false, 0 }},
 		// It restarted after the incident.
-		{"unknown", "x stopped responding to probes, and has no journal for that time.",
+		{"unknown", "x stopped responding to probes, and does not have a journal for that time.",
 			func(s scenario) { s["x"].startedAt = at(1800) }},
-		{"unknown", "x stopped responding to probes, but its own journal shows no cause.", func(scenario) {}},
+		{"unknown", "x stopped responding to probes, but its own journal does not show why.", func(scenario) {}},
 		{"udp-blocked", "Probes to or from x succeeded over TCP but not over UDP.",
 			func(s scenario) {
 				for i := range 20 {

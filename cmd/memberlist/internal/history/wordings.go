@@ -17,7 +17,7 @@ const (
 // the likeliest comes first.
 const (
 	networkAdvice = "Check the network interface, switch port, routes and firewall of {its host|their hosts}, " +
-		"and {its log|their logs} for errors in sending."
+		"and {its log|their logs} for send errors."
 	eitherSideAdvice = "One journal does not show whether the network failed, " +
 		"or the other members were down or stalled. " +
 		"Forward the port of another member, and run this command there."
@@ -159,7 +159,7 @@ var wordings = map[wordingKey]wording{
 	{kind: kindFrozen, variant: variantTakeover}: {
 		summary: movedSummary + "; the old {address accepts|addresses accept} connections, " +
 			"but the {process does|processes do} not respond",
-		advice: "Check whether the old {process is|processes are} hung or stopped, and end {it|them}, " +
+		advice: "Check whether the old {process is|processes are} hung or stopped, and stop {it|them}, " +
 			"or two nodes may have one name.",
 	},
 	{kind: kindSlow}: {
@@ -173,9 +173,9 @@ var wordings = map[wordingKey]wording{
 		advice: networkAdvice + " If they work, check whether the other members were down.",
 	},
 	{kind: kindOneWay}: {
-		summary: "WHO received packets from other members, but got no response to {its|their} own for LASTED",
+		summary: "WHO received packets from other members, but {its|their} own packets got no response for LASTED",
 		advice: "Check the firewall and routes from {its host|their hosts} to the other members, " +
-			"and {its log|their logs} for errors in sending. " + advice.Loss,
+			"and {its log|their logs} for send errors. " + advice.Loss,
 	},
 	{kind: kindSplit}: {
 		summary: "The cluster was partitioned, with ONESIDE on one side and OTHERSIDE on the other",
@@ -212,7 +212,7 @@ var wordings = map[wordingKey]wording{
 	{kind: kindUnknown, variant: variantUnreachable}: {
 		summary: "WHO {is|are} STATE and unreachable from this host",
 		advice: "Check whether {its host is|their hosts are} running, " +
-			"and then the firewalls and routes on the way to {it|them}.",
+			"and then the firewalls and routes on the path to {it|them}.",
 	},
 	{kind: kindUnknown, variant: variantSharedAddress}: {
 		summary: "WHO stopped responding to probes at {an address|addresses} that another " +
@@ -225,7 +225,7 @@ var wordings = map[wordingKey]wording{
 			"check whether {it is|they are} running.",
 	},
 	{kind: kindUnknown, variant: variantNoJournal}: {
-		summary: "WHO stopped responding to probes, and {has|have} no journal for that time",
+		summary: "WHO stopped responding to probes, and {does|do} not have a journal for that time",
 		advice: "The cause is unknown; check the host's logs. A journal survives a restart only with " +
 			"Config.PeersFile, and hashicorp/memberlist does not keep one.",
 	},
@@ -240,7 +240,7 @@ var wordings = map[wordingKey]wording{
 			"or run this command again with {its name|their names} when {it responds|they respond}.",
 	},
 	{kind: kindUnknown, variant: variantTooEarly}: {
-		summary: "WHO {is|are} STATE to other members, but responded to this query",
+		summary: "Other members list WHO as STATE, but {it|they} responded to this query",
 		advice:  "It is too early to name a cause. Run this command again in a few seconds.",
 	},
 	{kind: kindUnknown, variant: variantNoAcks}: {
@@ -254,7 +254,7 @@ var wordings = map[wordingKey]wording{
 			"Check {its host|their hosts} for both.",
 	},
 	{kind: kindUnknown, variant: variantRan}: {
-		summary: "WHO stopped responding to probes, but {its own journal shows|their own journals show} no cause",
+		summary: "WHO stopped responding to probes, but {its own journal does|their own journals do} not show why",
 		advice: "Check the host's logs and network. " +
 			"A host that is suspended together with its clock does not record a stall.",
 	},
