@@ -2,8 +2,9 @@
 // lwwmap.Map on a memberlist.Broadcaster: changes spread by gossip, a new node receives the whole
 // map in a push/pull, and the later of two changes to a key wins.
 //
-//	go run ./examples/kv -name a -http 127.0.0.1:8001 -gossip 127.0.0.1:7001
-//	go run ./examples/kv -name b -http 127.0.0.1:8002 -gossip 127.0.0.1:7002 -join 127.0.0.1:7001
+//	export SEEDS=127.0.0.1:7001,127.0.0.1:7002
+//	go run ./examples/kv -name a -http 127.0.0.1:8001 -gossip 127.0.0.1:7001 -join $SEEDS
+//	go run ./examples/kv -name b -http 127.0.0.1:8002 -gossip 127.0.0.1:7002 -join $SEEDS
 //
 //	curl -X PUT    -d '"blue"' http://127.0.0.1:8001/kv/color
 //	curl           http://127.0.0.1:8002/kv/color

@@ -2,17 +2,20 @@
 // It is meant to be copied.
 //
 //	export MEMBERLIST_KEY=$(go run ./cmd/memberlist keygen)
-//	go run ./examples/shards -name a -gossip 127.0.0.1:7201 -http 127.0.0.1:8201
-//	go run ./examples/shards -name b -gossip 127.0.0.1:7202 -http 127.0.0.1:8202 -join 127.0.0.1:7201
+//	export SEEDS=127.0.0.1:7201,127.0.0.1:7202
+//	go run ./examples/shards -name a -gossip 127.0.0.1:7201 -http 127.0.0.1:8201 -join $SEEDS
+//	go run ./examples/shards -name b -gossip 127.0.0.1:7202 -http 127.0.0.1:8202 -join $SEEDS
 //	curl --retry 5 -X PUT -d blue http://127.0.0.1:8201/keys/sky
 //	curl --retry 5 -i http://127.0.0.1:8202/keys/sky
 //
-// All nodes need the same encryption key, so start them from one terminal, or set the variable to
-// the same value in each. Any node accepts requests and proxies them to the key's owner, which the
-// Owner response header names. When a node joins or leaves, only the keys that it gains or held are
-// moved. When a node is killed, its values are lost. GET /ready returns 200 once the node has
-// discovered the cluster, and /cluster shows the members. docs/data.md describes what happens
-// during a partition.
+// All nodes need the same encryption key and seeds, so start them from one terminal, or set the
+// variables to the same values in each. Without seeds, the first node would stay alone after a
+// restart.
+//
+// Any node accepts requests and proxies them to the key's owner, which the Owner response header
+// names. When a node joins or leaves, only the keys that it gains or held are moved. When a node is
+// killed, its values are lost. GET /ready returns 200 once the node has discovered the cluster, and
+// /cluster shows the members. docs/data.md describes what happens during a partition.
 //
 // Until a node is ready, it responds to clients with status 503. A node that does not reach any
 // other becomes ready alone, and the writes that it then accepts can be lost once it joins. Set

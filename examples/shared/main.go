@@ -1,12 +1,15 @@
 // Command shared replicates a small map across all nodes of a cluster. It is meant to be copied.
 //
 //	export MEMBERLIST_KEY=$(go run ./cmd/memberlist keygen)
-//	go run ./examples/shared -name a -gossip 127.0.0.1:7101 -http 127.0.0.1:8101
-//	go run ./examples/shared -name b -gossip 127.0.0.1:7102 -http 127.0.0.1:8102 -join 127.0.0.1:7101
+//	export SEEDS=127.0.0.1:7101,127.0.0.1:7102
+//	go run ./examples/shared -name a -gossip 127.0.0.1:7101 -http 127.0.0.1:8101 -join $SEEDS
+//	go run ./examples/shared -name b -gossip 127.0.0.1:7102 -http 127.0.0.1:8102 -join $SEEDS
 //	curl -X PUT -d blue http://127.0.0.1:8101/map/sky
 //	curl http://127.0.0.1:8102/map/sky
 //
-// All nodes need the same encryption key, so set the variable to the same value in each terminal.
+// All nodes need the same encryption key and seeds, so set the variables to the same values in each
+// terminal. Without seeds, the first node would stay alone after a restart.
+//
 // Without a key, anyone who can reach the address can join and change the map. GET /ready returns
 // 200 once the node has discovered the cluster, and /cluster shows the members. See examples/kv for
 // what a production service needs in addition.
