@@ -1,6 +1,7 @@
 package simnet
 
 import (
+	"context"
 	"io"
 	"net"
 	"os"
@@ -76,6 +77,17 @@ func TestCkitPacketsWaitBehindAVanishedHost(t *testing.T) {
 		from := <-peer.sources
 		require.Equal(t, 10*time.Second, time.Since(start))
 		require.Equal(t, ephemeralPort, from.(*net.TCPAddr).Port)
+	})
+}
+
+func TestCkitStreamEndsWithTimeoutOnlyForReader(t *testing.T) {
+	testCarrier(t, NewCkit, func(t *testing.T, sender, peer, _ carrierHost) {
+		conn, err := sender.Dial(peer.addr, time.Second)
+		require.NoError(t, err)
+		_, err = io.ReadAll(conn)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		_, err = conn.Write([]byte("late"))
+		require.ErrorIs(t, err, io.ErrClosedPipe)
 	})
 }
 

@@ -4,11 +4,14 @@ package simnet
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -83,12 +86,41 @@ func (c *ckit) Dial(to string, timeout time.Duration) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn := s.conn.openSibling()
-	c.endpoint.net.After(time.Until(deadline), func() { conn.Close() })
+	conn := &ckitStream{Conn: s.conn.openSibling()}
+	c.endpoint.net.After(time.Until(deadline), conn.expire)
 	if _, err := conn.Write([]byte{carriesStream}); err != nil {
 		return nil, err
 	}
 	return conn, nil
+}
+
+// ckitStream is the dialer's end of a stream. In ckit, it is an HTTP request whose context expires
+// with the timeout of the dial. A read from the response body then returns the context's error,
+// which is a timeout, whereas a write finds the pipe to the request body closed.
+type ckitStream struct {
+	net.Conn
+	hasExpired atomic.Bool
+}
+
+func (s *ckitStream) expire() {
+	s.hasExpired.Store(true)
+	s.Close()
+}
+
+func (s *ckitStream) Read(p []byte) (int, error) {
+	n, err := s.Conn.Read(p)
+	if errors.Is(err, net.ErrClosed) && s.hasExpired.Load() {
+		err = context.DeadlineExceeded
+	}
+	return n, err
+}
+
+func (s *ckitStream) Write(p []byte) (int, error) {
+	n, err := s.Conn.Write(p)
+	if errors.Is(err, net.ErrClosed) && s.hasExpired.Load() {
+		err = io.ErrClosedPipe
+	}
+	return n, err
 }
 
 // roundTrip sends a request, which need not contain a packet, and waits for the response. It
