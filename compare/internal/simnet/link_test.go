@@ -68,6 +68,24 @@ func TestFairLinkLetsShortStreamOvertake(t *testing.T) {
 	}
 }
 
+func TestSlowLinkDeliversFirstSegmentFirstDespiteJitter(t *testing.T) {
+	for seed := range uint64(10) {
+		synctest.Test(t, func(t *testing.T) {
+			n := NewNetwork(LAN(), seed)
+			defer n.Close()
+			fast, slow := n.Listen(n.NewAddr()), n.Listen(n.NewAddr())
+			slow.SetBandwidth(80_000)
+			conn, err := fast.Dial(slow.Addr().String(), time.Second)
+			require.NoError(t, err)
+			_, err = conn.Write(make([]byte, 30_000))
+			require.NoError(t, err)
+			_, err = io.CopyN(io.Discard, <-slow.Streams(), 1)
+			require.NoError(t, err)
+			require.Less(t, n.Now(), 200*time.Millisecond)
+		})
+	}
+}
+
 func TestFairLinkDropsDataForClosedStreamUnlessMultiplexed(t *testing.T) {
 	const size = 30_000 // would take three seconds
 	for _, isMultiplexed := range []bool{false, true} {

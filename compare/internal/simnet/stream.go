@@ -45,6 +45,8 @@ type stream struct {
 	err         error
 	closed      bool
 
+	lastSegmentAt time.Duration // when the last segment for this end arrives, unless a link is slow
+
 	reading, writing deadline
 }
 
@@ -221,7 +223,10 @@ func (g *segment) fire(n *Network, now time.Duration) {
 		n.schedule(from.stalledUntil, g)
 	case n.passes(from, to, nil):
 		g.tries = arrived
-		n.carry(from, to, len(g.data), now, n.delay(from, to), g)
+		// Jitter does not reorder a flow. A slow link would turn a difference of microseconds into
+		// a wait of seconds for the first byte.
+		g.to.lastSegmentAt = max(g.to.lastSegmentAt, now+n.delay(from, to))
+		n.carry(from, to, len(g.data), now, g.to.lastSegmentAt-now, g)
 	default:
 		g.retransmit(n, now)
 	}
