@@ -197,6 +197,7 @@ func (ae *antiEntropy) handleDigest(now instant, p *pendingPing, remote uint64) 
 	if remote == 0 {
 		ae.cluster.noteAckWithoutDigest(now)
 	}
+	ae.cluster.setLegacy(m, remote == 0)
 	ae.policy.noteDigest(m, remote != 0)
 	ae.noteMismatch(now, remote)
 	ae.noteDirectAck(now, m, remote)

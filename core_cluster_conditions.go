@@ -20,6 +20,10 @@ type clusterConditions struct {
 	unverifiedFailedAt instant // when a probe of an unverified member last failed; 0 if never
 	ackWithoutDigestAt instant // when an ack without a digest last arrived; 0 if never
 	massJoinAt         instant // when a remote state last had many new members; 0 if never
+
+	// legacyMembers holds the members whose last ack did not carry a digest. It is separate from the
+	// member records, so that it takes memory only in a mixed cluster.
+	legacyMembers map[*member]bool
 }
 
 // noteUnverifiedFailure records that a probe of an unverified member has failed.
@@ -44,6 +48,21 @@ func (cc *clusterConditions) inMassJoin(now instant) bool {
 
 // noteAckWithoutDigest records that an ack did not carry a view digest.
 func (cc *clusterConditions) noteAckWithoutDigest(now instant) { cc.ackWithoutDigestAt = now }
+
+// setLegacy records whether m is a member that appears to run hashicorp/memberlist.
+func (cc *clusterConditions) setLegacy(m *member, isLegacy bool) {
+	if !isLegacy {
+		delete(cc.legacyMembers, m)
+		return
+	}
+	if cc.legacyMembers == nil {
+		cc.legacyMembers = make(map[*member]bool)
+	}
+	cc.legacyMembers[m] = true
+}
+
+// isLegacy reports whether the last ack of the member m did not carry a digest.
+func (cc *clusterConditions) isLegacy(m *member) bool { return cc.legacyMembers[m] }
 
 // allSendDigests reports whether all members appear to send view digests, as only this library
 // does. That is the case if every ack has carried a digest for as long as it takes to probe all

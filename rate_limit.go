@@ -199,7 +199,7 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 	case sendIdentify:
 		return rateLimit{burst: 64, interval: accusationForwardInterval(cfg)}
 	case sendReconnectSync:
-		return rateLimit{burst: maxSizeAllSync, interval: accusationForwardInterval(cfg)}
+		return rateLimit{burst: maxCarryBurst, interval: accusationForwardInterval(cfg)}
 	case sendRecoverySync:
 		return rateLimit{
 			burst: 2, interval: scalePushPullInterval(max(cfg.PushPullInterval, 30*time.Second), clusterSize),
@@ -220,7 +220,7 @@ const (
 	sendProbeAttempt                        // an attempt of a final probe, or the retry of a round
 	sendAddressCheck                        // pings to an address that a message claims
 	sendIdentify                            // a push/pull to find out a node's own address
-	sendReconnectSync                       // a push/pull with a node that has returned
+	sendReconnectSync                       // a carrier's exchanges with a returned node
 	sendRecoverySync                        // a push/pull after a period without acks
 	sendDirectLeave                         // a leave message for members that gossip may miss
 	numSendKinds

@@ -16,9 +16,8 @@ import (
 // initialState tracks whether the local node has received the user state of its cluster.
 type initialState struct {
 	nodeDeps
-	engine    *engine
-	fetcher   *userStateFetcher
-	refresher *userStateRefresher
+	engine  *engine
+	fetcher *userStateFetcher
 
 	mu struct {
 		sync.Mutex
@@ -31,8 +30,7 @@ type initialState struct {
 
 func newInitialState(deps nodeDeps, e *engine, streams *streamManager) *initialState {
 	fetcher := &userStateFetcher{nodeDeps: deps, engine: e, streams: streams}
-	refresher := &userStateRefresher{nodeDeps: deps, fetcher: fetcher}
-	return &initialState{nodeDeps: deps, engine: e, fetcher: fetcher, refresher: refresher}
+	return &initialState{nodeDeps: deps, engine: e, fetcher: fetcher}
 }
 
 // isIncomplete reports whether the local node is about to list members in e without having their
@@ -47,10 +45,13 @@ func (is *initialState) isIncomplete(e *stateExchange) bool {
 	if is.mu.phase != initialStateMissing {
 		return is.mu.phase == initialStateFetching
 	}
+	numKnown := e.countKnown() // admission may be filtering e.remote concurrently
+	if !e.initiator && e.omitUserState && (e.membershipOnly || numKnown == 1) {
+		return true // the node is about to fetch the state, so a carrier need not send it
+	}
 	if !e.initiator && !e.join && !e.remoteIncomplete {
 		return false // the initiator is not looking for the state
 	}
-	numKnown := e.countKnown() // admission may be filtering e.remote concurrently
 	isForming := e.join && is.mu.numMerging > 0
 	return numKnown > 1 && !isForming
 }
@@ -79,9 +80,8 @@ func (is *initialState) isFetching() bool {
 
 // pendingMerge is what beginMerge has decided for the end of a merge.
 type pendingMerge struct {
-	action    userStateAction
-	otherSide *Node         // the peer, if the exchange restores only the membership
-	retry     chan struct{} // for actionRetryFetch: ends the backoff of the fetch that was running
+	action userStateAction
+	retry  chan struct{} // for actionRetryFetch: ends the backoff of the fetch that was running
 }
 
 // beginMerge decides what an admitted exchange means, before it is merged. The caller must pass the
@@ -103,7 +103,7 @@ func (is *initialState) beginMerge(e *stateExchange) pendingMerge {
 		is.mu.numMerging++
 		is.mu.sources.otherSide = cmp.Or(otherSide, is.mu.sources.otherSide)
 	}
-	return pendingMerge{action: decision.action, otherSide: otherSide, retry: is.mu.retry}
+	return pendingMerge{action: decision.action, retry: is.mu.retry}
 }
 
 // hasRecordOf reports whether the local node knows n, as a member or from a tombstone.
@@ -119,8 +119,6 @@ func (is *initialState) endMerge(e *stateExchange, pending pendingMerge) {
 		is.advancePhase(e, pending.action)
 	case pending.action == actionRetryFetch:
 		trySignal(pending.retry)
-	case pending.action == actionRefresh:
-		is.refresher.start(fetchSources{knownBefore: e.knownMembers(), otherSide: pending.otherSide})
 	}
 }
 

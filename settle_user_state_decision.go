@@ -17,14 +17,12 @@ package memberlist
 // second transition takes place even if an overlapping merge has meanwhile led to the phase
 // received (phaseAfterMerge).
 //
-// A node fetches the user state in exactly three situations:
+// A node fetches the user state in exactly two situations:
 //
 //   - It is missing the state, and has merged an exchange without any user state that has revealed
 //     a larger cluster or restored only the membership (actionFetch).
 //   - It is missing the state, has a peer, is not merging an exchange that will decide its phase,
 //     and a readiness check waits for nothing else or has timed out (initialState.ensureState).
-//   - It has the state, and a reconnect has restored only the membership with a known peer whose
-//     side is at least as large (actionRefresh). This refresh does not change the phase.
 
 // initialStatePhase is how far a node has come in receiving the cluster's user state.
 type initialStatePhase uint8
@@ -63,7 +61,7 @@ type exchangeSummary struct {
 	isOwnJoin      bool // the local node has initiated the exchange as a join
 	carriesState   bool // the peer has sent its user state, which may be empty
 	peerIncomplete bool // the peer reports that it lacks the cluster's user state (W124)
-	membershipOnly bool // a reconnect omits the user state, and the local node cannot reconcile
+	membershipOnly bool // the exchange omits the user state, and the local node cannot reconcile
 
 	// peerIsUnknown is set if the local node has neither a member nor a tombstone for the peer. It
 	// matters only if restoresOnlyMembership is true.
@@ -80,8 +78,7 @@ func (x exchangeSummary) hasWholeState() bool {
 // deliversState reports whether the exchange brings both a peer and the cluster's user state.
 func (x exchangeSummary) deliversState() bool { return x.listsPeer && x.hasWholeState() }
 
-// restoresOnlyMembership reports whether the exchange reconnects a peer without the user state; see
-// reconnector.pauseUserState.
+// restoresOnlyMembership reports whether the exchange reconnects a peer without the user state.
 func (x exchangeSummary) restoresOnlyMembership() bool { return x.listsPeer && x.membershipOnly }
 
 // revealsCluster reports whether the peer lists at least 1.5 times as many members as the local
@@ -100,7 +97,6 @@ const (
 	actionFetch                          // start the fetch
 	actionFetchOnRequest                 // leave the start of the fetch to initialState.ensureState
 	actionRetryFetch                     // end the backoff of the running fetch
-	actionRefresh                        // fetch the other side's state without changing the phase
 )
 
 // decidesPhase reports whether the action sets the phase after the merge; see phaseAfterMerge.
@@ -121,7 +117,7 @@ func decideUserState(phase initialStatePhase, x exchangeSummary) userStateDecisi
 	case phase == initialStateFetching:
 		return userStateDecision{phase: phase, action: actionWhileFetching(x)}
 	case phase.hasState() && !suggestsRestart(phase, x):
-		return userStateDecision{phase: phase, action: actionWithState(x)}
+		return userStateDecision{phase: phase, action: actionNone}
 	}
 	return userStateDecision{phase: initialStateMissing, action: actionWithoutState(x)}
 }
@@ -157,16 +153,6 @@ func actionWithoutState(x exchangeSummary) userStateAction {
 func actionWhileFetching(x exchangeSummary) userStateAction {
 	if x.isOwnJoin || x.deliversState() {
 		return actionRetryFetch
-	}
-	return actionNone
-}
-
-// actionWithState returns the action of a node that keeps its user state. The larger side of a
-// partition does not refresh, because its many fetches would crowd the link.
-func actionWithState(x exchangeSummary) userStateAction {
-	isLargerSide := x.numKnown > x.numListed
-	if x.restoresOnlyMembership() && !isLargerSide {
-		return actionRefresh
 	}
 	return actionNone
 }

@@ -82,10 +82,8 @@ func TestUserStateDecisionInEachSituation(t *testing.T) {
 		{"a large group grows in a mass join", received, deltaSync(9, 100), received, actionNone},
 		{"the cluster grows after a fetch", fetched, deltaSync(2, 5), fetched, actionNone},
 
-		{"the smaller side of a partition", received, listsOnly(1, 4), received, actionRefresh},
-		{"either half of a partition", received, listsOnly(3, 3), received, actionRefresh},
-		{"the larger side of a partition", received, listsOnly(4, 3), received, actionNone},
-		{"the smaller side, after a fetch", fetched, listsOnly(1, 4), fetched, actionRefresh},
+		{"a side of a partition", received, listsOnly(1, 4), received, actionNone},
+		{"the same, after a fetch", fetched, listsOnly(1, 4), fetched, actionNone},
 		{"an unknown peer reconnects a group", received, listsOnly(10, 1).withUnknownPeer(), missing, actionFetch},
 		{"an unknown peer, after a fetch", fetched, listsOnly(2, 4).withUnknownPeer(), missing, actionFetch},
 

@@ -69,7 +69,7 @@ func writeDuringPartition(c *cluster, sets slowTextSets, left, right string) {
 	c.network.Heal()
 }
 
-func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
+func TestReconnectRestoresMembershipWithoutUserState(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
 		nodes := c.grow(4, sets.attach)
@@ -81,7 +81,6 @@ func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
 		sets.setSlow(false)
 		waitUntil(t, 5*time.Minute, "the user state is repaired", func() bool { return sets.allHave("a", "b") })
 
-		// The pause is over by the end of the next partition.
 		writeDuringPartition(c, sets, "c", "d")
 		waitUntil(t, time.Minute, "the lists are whole", func() bool { return allSeeAllAlive(nodes) })
 		waitUntil(t, time.Second, "the user state follows", func() bool { return sets.allHave("c", "d") })
@@ -89,9 +88,8 @@ func TestReconnectRestoresMembershipFirstAfterTimeout(t *testing.T) {
 }
 
 // One user state takes 15 s between the two halves, so the periodic push/pull cannot carry it
-// across. It takes 5 s within a half, so a node that fetched from its own half would miss the next
-// reconnect.
-func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
+// across. It takes 5 s within a half.
+func TestReconnectCarriesUserStateInOvertime(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
 		isLeft := func(addr net.Addr) bool { return netip.MustParseAddrPort(addr.String()).Port() <= 2 }
@@ -110,7 +108,7 @@ func TestReconnectFetchesUserStateFromOtherSide(t *testing.T) {
 	})
 }
 
-// A node that is fetching the other side's user state still has a state of its own to offer.
+// A node that is waiting for the other side's user state still has a state of its own to offer.
 func TestReconnectDoesNotUnsettleNodeOrItsJoiner(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}

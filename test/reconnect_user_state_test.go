@@ -76,9 +76,8 @@ func dropDials(t *testing.T, on *atomic.Bool) option {
 	}
 }
 
-// A dial that times out does not show that the user state is too large for the link. Only n1
-// becomes able to dial, so the returned node cannot make up for an omitted state with a fetch.
-func TestReconnectKeepsSendingUserStateAfterDialTimeout(t *testing.T) {
+// Only n1 becomes able to dial, so the returned node cannot get the user state by itself.
+func TestReconnectCarriesUserStateToNodeThatCannotDial(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var firstDrops, othersDrop atomic.Bool
 		sets := slowTextSets{}
@@ -92,11 +91,9 @@ func TestReconnectKeepsSendingUserStateAfterDialTimeout(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		require.Equal(t, 1, c.nodes[2].NumMembers())
 
-		numAccepted := func() float64 { return metricValues(c.nodes[2])["streams_accepted_total"] }
-		before := numAccepted()
 		firstDrops.Store(false)
-		waitUntil(t, 2*time.Minute, "a stream reaches the node", func() bool { return numAccepted() > before })
-		waitUntil(t, 100*time.Millisecond, "it has the user state", func() bool { return sets["n3"].has("a") })
+		waitUntil(t, 2*time.Minute, "the node is back", func() bool { return c.nodes[0].NumMembers() == 3 })
+		waitUntil(t, time.Second, "it has the user state", func() bool { return sets["n3"].has("a") })
 	})
 }
 
@@ -130,11 +127,11 @@ func slowUploads(cfg *memberlist.Config) {
 	wrapDialedConns(func(conn net.Conn) net.Conn { return slowConn{conn, new(atomic.Pointer[string])} })(cfg)
 }
 
-// largeText takes 15 s with slowUploads. That exceeds TCPTimeout, so a fetch can carry a user state
-// with this text, but a reconnect or a periodic push/pull cannot.
+// largeText takes 15 s with slowUploads. That exceeds TCPTimeout, so a carrier can transfer a user
+// state with this text, but a periodic push/pull cannot.
 var largeText = strings.Repeat("x", 240_000)
 
-func TestReconnectRefreshesUserStateAfterEachPartition(t *testing.T) {
+func TestReconnectCarriesUserStateAfterEachPartition(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
 		c.grow(2, sets.attach, slowUploads)
@@ -151,26 +148,147 @@ func TestReconnectRefreshesUserStateAfterEachPartition(t *testing.T) {
 	})
 }
 
-// The fetches of the many nodes on the larger side would crowd the link. The returned node cannot
-// dial at first, which delays its own fetch.
-func TestReconnectLeavesRefreshToSmallerSide(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		var lastDrops atomic.Bool
-		sets := slowTextSets{}
-		c.grow(1, sets.attach, slowUploads)
-		c.grow(2, sets.attach, slowUploads, func(cfg *memberlist.Config) { cfg.ReconnectInterval = 0 })
-		c.grow(1, sets.attach, dropDials(t, &lastDrops))
-		c.isolateLast()
-		for _, name := range []string{"n1", "n2", "n3"} {
-			sets[name].write(largeText)
-		}
-		lastDrops.Store(true)
-		c.network.Heal()
-		waitUntil(t, 2*time.Minute, "the node is back", func() bool { return c.nodes[0].NumMembers() == 4 })
-		time.Sleep(time.Minute)
-		require.False(t, sets["n4"].has(largeText))
+// The periodic push/pull is off, so the carriers do all the work.
+func TestReconnectSpreadsUserStateAmongSeveralSides(t *testing.T) {
+	for _, sides := range [][][]string{
+		{{"n1", "n2", "n3", "n4", "n5"}, {"n6"}},
+		{{"n1", "n2"}, {"n3", "n4"}, {"n5", "n6"}},
+		{{"n1"}, {"n2"}, {"n3"}, {"n4"}, {"n5"}, {"n6"}},
+	} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			sets := slowTextSets{}
+			c.grow(6, sets.attach, noPushPull)
+			time.Sleep(10 * time.Second)
+			c.network.Partition(sides...)
+			time.Sleep(2 * time.Minute)
+			var texts []string
+			for _, side := range sides {
+				texts = append(texts, side[0])
+				for _, name := range side {
+					sets[name].write(side[0])
+				}
+			}
+			c.healMembership()
+			waitUntil(t, time.Second, "the user state follows", func() bool { return sets.allHave(texts...) })
+		})
+	}
+}
 
-		lastDrops.Store(false)
-		waitUntil(t, time.Minute, "the user state follows", func() bool { return sets.allHave(largeText) })
+func TestReconnectCarriesUserStateBeforeReturnedNodeLeaves(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		last := c.grow(3, sets.attach, noPushPull)[2]
+		c.network.SetLatency(20*time.Millisecond, 0)
+		c.isolateLast()
+		sets["n3"].write("a")
+		c.network.Heal()
+		for last.NumMembers() == 1 {
+			time.Sleep(time.Millisecond)
+		}
+		require.NoError(t, last.Leave(5*time.Second))
+		require.NoError(t, last.Shutdown())
+		waitUntil(t, time.Second, "a member has the data", func() bool { return sets["n1"].has("a") || sets["n2"].has("a") })
+	})
+}
+
+// stuckSet is a textSet whose LocalState takes longer than TCPTimeout once isStuck is set.
+type stuckSet struct {
+	*textSet
+	isStuck atomic.Bool
+}
+
+func (s *stuckSet) LocalState(join bool) []byte {
+	if s.isStuck.Load() {
+		time.Sleep(30 * time.Second)
+	}
+	return s.textSet.LocalState(join)
+}
+
+func TestJoinDoesNotWaitForFetchFromStuckPeer(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		stuck := &stuckSet{textSet: newTextSet()}
+		c.grow(1, sets.attach, func(cfg *memberlist.Config) { cfg.Delegate = stuck })
+		c.grow(2, sets.attach, func(cfg *memberlist.Config) { cfg.ReconnectInterval = 0 })
+		time.Sleep(10 * time.Second)
+		require.NoError(t, c.nodes[2].Shutdown())
+		time.Sleep(time.Minute)
+		stuck.isStuck.Store(true)
+		restarted := c.restart(2, sets.attach)
+		waitUntil(t, time.Minute, "n1 finds the node", func() bool { return restarted.NumMembers() > 1 })
+
+		startedAt := time.Now()
+		_, err := restarted.Join(addresses(c.nodes[1]))
+		require.NoError(t, err)
+		require.Less(t, time.Since(startedAt), time.Second)
+		time.Sleep(time.Minute) // for the calls to LocalState
+	})
+}
+
+// selectAll is a NodeSelectionDelegate that allows every member.
+type selectAll struct{}
+
+func (selectAll) SelectNodes(nodes []*memberlist.NodeState) ([]*memberlist.NodeState, *memberlist.NodeState) {
+	return nodes, nil
+}
+
+func TestReconnectCarriesUserStateDespiteNodeSelection(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		c.grow(2, sets.attach, func(cfg *memberlist.Config) {
+			cfg.NodeSelection = selectAll{}
+			cfg.PushPullInterval = 0
+		})
+		c.isolateLast()
+		sets["n1"].write("a")
+		c.healMembership()
+		waitUntil(t, time.Second, "the user state follows", func() bool { return sets.allHave("a") })
+	})
+}
+
+func TestReconnectCarriesUserStatePastStuckMember(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		stuck := &stuckSet{textSet: newTextSet()}
+		c.grow(1, slowTextSets{}.attach, noPushPull, func(cfg *memberlist.Config) { cfg.Delegate = stuck })
+		c.grow(6, sets.attach, noPushPull)
+		c.isolateLast()
+		sets["n7"].write("a")
+		stuck.isStuck.Store(true)
+		c.healMembership()
+		waitUntil(t, 2*time.Second, "the user state follows", func() bool { return sets.allHave("a") })
+		stuck.isStuck.Store(false)
+		time.Sleep(time.Minute) // for the calls to LocalState
+	})
+}
+
+// countingSet is a textSet that counts the calls to LocalState.
+type countingSet struct {
+	*textSet
+	numCalls atomic.Int32
+}
+
+func (s *countingSet) LocalState(join bool) []byte {
+	s.numCalls.Add(1)
+	return s.textSet.LocalState(join)
+}
+
+// Only n2 runs periodic push/pulls, and its carrier's upload takes 15 s.
+func TestAntiEntropyWaitsForCarrier(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		counting := &countingSet{textSet: newTextSet()}
+		c.grow(1, sets.attach, noPushPull)
+		c.grow(1, sets.attach, slowUploads, func(cfg *memberlist.Config) {
+			cfg.Delegate = counting
+			cfg.PushPullInterval = time.Second
+		})
+		c.isolateLast()
+		counting.write(largeText)
+		counting.numCalls.Store(0)
+		c.healMembership()
+		time.Sleep(7 * time.Second)
+		require.LessOrEqual(t, counting.numCalls.Load(), int32(2), "one call for each side's carrier")
+		waitUntil(t, 30*time.Second, "the user state follows", func() bool { return sets["n1"].has(largeText) })
 	})
 }

@@ -35,7 +35,7 @@ const (
 
 // cell is one situation of the grid. The link of the last node is slow, unless kbits is 0.
 type cell struct {
-	fault    string // "restart", "outage" (90 s), "blip" (20 s) or "halves" (90 s)
+	fault    string // "restart", "outage" (90 s), "blip" (20 s), "halves" or "thirds" (90 s)
 	numNodes int
 	stateKB  int
 	kbits    int
@@ -48,6 +48,10 @@ var grid = []cell{
 	{"restart", 8, 200, 256, "bloat"},
 	{"restart", 8, 200, 256, "label"},
 	{"restart", 8, 200, 256, "mixed"},
+	{"restart", 3, 120, 128, "mixed"},
+	{"restart", 7, 250, 256, "mixed"},
+	{"restart", 5, 1000, 1000, "all"},
+	{"restart", 12, 130, 128, "bloat"},
 	{"restart", 24, 1000, 2000, ""},
 	{"restart", 8, 4000, 0, ""},
 	{"outage", 3, 1, 128, ""},
@@ -69,6 +73,10 @@ var grid = []cell{
 	{"halves", 8, 30, 0, "mixed"},
 	{"halves", 8, 30, 0, "reconcile"},
 	{"halves", 24, 30, 0, ""},
+	{"thirds", 3, 50, 128, "all"},
+	{"thirds", 9, 400, 1000, "all"},
+	{"thirds", 9, 150, 256, "bloat"},
+	{"thirds", 12, 4000, 0, "label"},
 }
 
 // TestGrid prints the median and the maximum of the seconds until all member lists are whole, and
@@ -139,6 +147,9 @@ func (c cell) run(t *testing.T, library node.Library, seed uint64) (result gridR
 	sentBefore := last.Endpoint.Traffic().StreamBytes
 	joinErr := make(chan error, 1)
 	r.Go(func() { r.rejoin(last, seed, joinErr) })
+	if c.fault == "thirds" {
+		r.Go(func() { r.rejoin(r.Node(c.numNodes/2), seed+1, make(chan error, 1)) })
+	}
 	lags := func(p *cluster.Process[*bitSet]) bool { return p.App.bits.Load() != wanted }
 	missesMember := func(p *cluster.Process[*bitSet]) bool { return p.NumMembers() < c.numNodes }
 	const step = 100 * time.Millisecond
@@ -194,8 +205,8 @@ func (r gridRun) applyFault() (wanted uint32) {
 		return 1
 	}
 	side := func(number int) int { return number / last }
-	if r.fault == "halves" {
-		side = func(number int) int { return 2 * number / r.numNodes }
+	if numSides := map[string]int{"halves": 2, "thirds": 3}[r.fault]; numSides > 0 {
+		side = func(number int) int { return numSides * number / r.numNodes }
 	}
 	r.Partition(side)
 	time.Sleep(20 * time.Second)
@@ -204,9 +215,10 @@ func (r gridRun) applyFault() (wanted uint32) {
 	}
 	for _, p := range r.Running() {
 		p.App.bits.Store(1 << side(p.Number))
+		wanted |= p.App.bits.Load()
 	}
 	r.Heal()
-	return 3
+	return wanted
 }
 
 // rejoin makes the calls to Join, and sends the result of the one after a restart, or nil, to

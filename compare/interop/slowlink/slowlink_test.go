@@ -107,3 +107,39 @@ func (s scenario) run(t *testing.T) {
 		})
 	}
 }
+
+// median runs the cell with this library and several seeds, and returns the median of a figure.
+func (c cell) median(t *testing.T, figure func(gridResult) float64) float64 {
+	var values []float64
+	for seed := range uint64(5) {
+		synctest.Test(t, func(t *testing.T) { values = append(values, figure(c.run(t, ours.Library{}, seed))) })
+	}
+	return median(values)
+}
+
+// timeUnlessJoinFails returns the seconds until the user states are equal.
+func timeUnlessJoinFails(r gridResult) float64 {
+	if r.hasJoinFailed {
+		return gridLimit.Seconds()
+	}
+	return r.states.Seconds()
+}
+
+// The node is found by a peer before, during or after the start of its Join, depending on the seed.
+// One user state takes 5 s.
+func TestJoinSucceedsAfterRestartOnSlowLink(t *testing.T) {
+	c := cell{fault: "restart", numNodes: 3, stateKB: 75, kbits: 128}
+	require.Less(t, c.median(t, timeUnlessJoinFails), 10.0)
+}
+
+// The restarted node runs v0.7.0, and one user state takes 8 s.
+func TestCarrierLeavesRestartedLegacyNodeToItsJoin(t *testing.T) {
+	c := cell{fault: "restart", numNodes: 3, stateKB: 120, kbits: 128, variant: "mixed"}
+	require.Less(t, c.median(t, timeUnlessJoinFails), 30.0)
+}
+
+// Each side's carrier causes one upload. Periodic push/pulls add a fraction.
+func TestReturnedNodeSendsFewUserStatesOnSlowLink(t *testing.T) {
+	c := cell{fault: "outage", numNodes: 6, stateKB: 200, kbits: 256, variant: "label"}
+	require.Less(t, c.median(t, func(r gridResult) float64 { return r.copies }), 4.5)
+}
