@@ -84,7 +84,7 @@ func (v variant) config() *lib.Config {
 		}
 		c.Keyring = ring
 	}
-	c.ProbeInterval, c.GossipInterval, c.PushPullInterval = 0, 0, 0
+	disablePeriodicTasks(c)
 	c.HandoffQueueDepth = 1 << 14
 	return c
 }

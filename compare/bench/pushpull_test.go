@@ -15,21 +15,23 @@ import (
 
 const manyMembers = 10_000
 
-// BenchmarkPushPullIn measures a push/pull from a peer that knows the same 10,000 members. The node
+// BenchmarkPushPullIn measures a push/pull from a peer that knows the same members. The node
 // reads the remote state, sends its own, and finds nothing new.
 func BenchmarkPushPullIn(b *testing.B) {
 	for _, c := range []struct {
 		name string
 		variant
-		meta int
+		meta       int
+		numMembers int
 	}{
-		{"plain", plain, 0},
-		{"meta+aes", aes, 100},
-		{"meta+lzw", lzw, 100},
+		{"plain", plain, 0, manyMembers},
+		{"meta+aes", aes, 100, manyMembers},
+		{"meta+lzw", lzw, 100, manyMembers},
+		{"small", lzw, 100, 16},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			stream := c.outboundStream(wire.PushPull(members(manyMembers, c.meta), false, []byte{1}))
-			n := c.fixture(b, "pushpull", func() *node {
+			stream := c.outboundStream(wire.PushPull(members(c.numMembers, c.meta), false, []byte{1}))
+			n := c.fixture(b, "pushpull/"+c.name, func() *node {
 				n := c.newNode(b, nil)
 				n.mergeMembers(b, stream)
 				return n

@@ -45,7 +45,7 @@ func newPair(b *testing.B, adjust func(*lib.Config)) *pair {
 	p := &pair{received: newCountingDelegate()}
 	quiet := func(name string) *lib.Config {
 		c := loopbackConfig(name)
-		c.ProbeInterval, c.GossipInterval, c.PushPullInterval = 0, 0, 0
+		disablePeriodicTasks(c)
 		adjust(c)
 		return c
 	}
