@@ -90,6 +90,7 @@ func benchmarkStop(b *testing.B, size int, measuresShutdown bool) {
 			m.resume()
 		}
 		_ = leaver.Shutdown()
+		time.Sleep(time.Millisecond) // the goroutines of hashicorp/memberlist end after Shutdown has returned
 	}
 	m.report(b.N)
 }
