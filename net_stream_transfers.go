@@ -66,10 +66,11 @@ func (es *exchangeStream) watchResponse() {
 	}
 }
 
-// interruptFetch ends the push/pull of a fetch, if one is running. The fetch then continues with its
-// next source.
-func (sm *streamManager) interruptFetch() {
-	if cancel := sm.cancelFetch.Load(); cancel != nil {
-		(*cancel)()
+// fetchContext returns the context for the push/pull of a fetch. It ends when a seed responds to the
+// node's first join. Later joins do not interrupt a fetch, because a loop would starve it.
+func (sm *streamManager) fetchContext() context.Context {
+	if sm.beforeJoin.Err() == nil {
+		return sm.beforeJoin
 	}
+	return sm.lifecycle.ctx
 }

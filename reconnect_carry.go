@@ -56,13 +56,23 @@ func (sm *streamManager) passOnUserState(t streamTask) {
 // attemptCarry exchanges the user state with n, and logs a failure. hasJustReturned is set if n may
 // have restarted a moment ago.
 //
-// It begins with the member lists. They show whether n is reachable and has a user state, and
-// contain the tombstones that either side has missed, which matter without a Delegate too.
+// Any other node must first ack a ping to its name, because it may have crashed unnoticed. A process
+// of another cluster at its address would otherwise receive the members, and merge the clusters.
+//
+// The member lists come next. They show whether n has a user state, and contain the tombstones that
+// either side has missed, which matter without a Delegate too.
 //
 // The local node then transfers one user state at a time. On a fast link, a node that was alone
 // still reaches all its peers. On a slow link, the wait for the turn expires, and the remaining
 // peers get the state from the carrier on their own side.
 func (sm *streamManager) attemptCarry(n *Node, hasJustReturned bool) error {
+	ctx := sm.lifecycle.ctx
+	if !hasJustReturned {
+		if err := sm.ping(ctx, n.FullAddress(), 0, sm.config.TCPTimeout); err != nil {
+			sm.reportFailure(slog.LevelDebug, n, err)
+			return err
+		}
+	}
 	defer sm.returnAttempts.begin()()
 	lists, err := sm.exchangeLists(n)
 	switch {
@@ -75,7 +85,6 @@ func (sm *streamManager) attemptCarry(n *Node, hasJustReturned bool) error {
 		return errPeerIsStarting
 	}
 
-	ctx := sm.lifecycle.ctx
 	waitCtx, cancel := context.WithTimeout(ctx, sm.config.TCPTimeout)
 	defer cancel()
 	if sm.carryTurn.acquire(waitCtx) != nil {
