@@ -292,3 +292,51 @@ func TestAntiEntropyWaitsForCarrier(t *testing.T) {
 		waitUntil(t, 30*time.Second, "the user state follows", func() bool { return sets["n1"].has(largeText) })
 	})
 }
+
+// slowOutsideJoins is a textSet whose LocalState takes three seconds, except in a join.
+type slowOutsideJoins struct{ *textSet }
+
+func (s slowOutsideJoins) LocalState(join bool) []byte {
+	if !join {
+		time.Sleep(3 * time.Second)
+	}
+	return s.textSet.LocalState(join)
+}
+
+func TestJoinLoopDoesNotStarveFetch(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sets := slowTextSets{}
+		c.grow(2, sets.attach, noPushPull, func(cfg *memberlist.Config) { cfg.Delegate = slowOutsideJoins{newTextSet()} })
+		c.crashLast()
+		restarted := c.restart(1, sets.attach, noPushPull)
+		waitUntil(t, time.Minute, "n1 finds the node", func() bool { return restarted.NumMembers() > 1 })
+		waitUntil(t, 20*time.Second, "the node settles", func() bool {
+			_, err := restarted.Join(addresses(c.nodes[0]))
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+			defer cancel()
+			return restarted.WaitSettled(ctx, memberlist.SettleOptions{}) == nil
+		})
+		time.Sleep(time.Minute) // for the calls to LocalState
+	})
+}
+
+// A member crashes just before n5 returns, and a node of another cluster takes its address. The
+// periodic push/pull is off, because it can reach that node too, as with hashicorp/memberlist.
+func TestReconnectDoesNotPassUserStateOnToStranger(t *testing.T) {
+	for crashed := 1; crashed < 4; crashed++ {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			sets := slowTextSets{}
+			noLabel := func(cfg *memberlist.Config) { cfg.Label = "" }
+			c.grow(5, sets.attach, noLabel, noPushPull)
+			sets["n1"].write("secret")
+			c.crashLast()
+			stranger := c.restartAs(crashed, "stranger", sets.attach, noLabel, noPushPull)
+			_, err := c.restart(4, sets.attach, noLabel, noPushPull).Join(addresses(c.nodes[0]))
+			require.NoError(t, err)
+			time.Sleep(time.Minute)
+			require.False(t, sets["stranger"].has("secret"))
+			require.NotContains(t, memberNames(c.nodes[0]), stranger.LocalNode().Name)
+		})
+	}
+}
