@@ -197,6 +197,15 @@ func TestEveryCostIsDocumented(t *testing.T) {
 	}
 }
 
+func TestEveryUpgradeCostHasUpgradeStep(t *testing.T) {
+	changelog, err := os.ReadFile("../../../CHANGELOG.md")
+	require.NoError(t, err)
+	text := strings.Join(strings.Fields(string(changelog)), " ")
+	for _, k := range upgradeCosts {
+		require.True(t, strings.Contains(text, k.situation), k.situation)
+	}
+}
+
 func TestStalledProcessDoesNotUpdate(t *testing.T) {
 	plan, err := Parse("Nodes=3 Host=ckit; stall For=10s; update At=3s")
 	require.NoError(t, err)
