@@ -38,6 +38,7 @@ type otherCluster struct {
 // clusters do not remove the members in time.
 func (s *simulation) swapNames(number int) netip.AddrPort {
 	const numMeetingIntervals = 3 // probe intervals in which two nodes ack each other
+	s.awaitRunningJoins()
 	s.Logf("TWO CLUSTERS SWAP NAMES AND ADDRESSES")
 	su := s.setup
 	other := &otherCluster{sim: s}
@@ -72,6 +73,19 @@ func (s *simulation) swapNames(number int) netip.AddrPort {
 	}
 	s.advance(numReconnectIntervals * su.config.ProbeInterval)
 	return freedAddr
+}
+
+// awaitRunningJoins waits for the calls to Join that have begun. On slow links, such a call can
+// reach one of its addresses minutes later, and would then join the other cluster.
+func (s *simulation) awaitRunningJoins() {
+	var joins []*call
+	s.locked(func() { joins = s.callsOf(callJoin) })
+	for began := s.Net.Now(); s.mayWait(began); s.advance(time.Second) {
+		s.locked(func() { joins = slices.DeleteFunc(joins, func(c *call) bool { return c.to != never }) })
+		if len(joins) == 0 {
+			return
+		}
+	}
 }
 
 // start starts a process of the other cluster, which runs until crash is called or the run ends.
