@@ -39,6 +39,9 @@ func rejectAlive(self string) func(*node.App) {
 func runEachPairing(t *testing.T, f func(t *testing.T, s setting, first, second node.Library)) {
 	for _, s := range minimalSettings() {
 		for _, pair := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}, {thisLibrary, thisLibrary}} {
+			if pair[0] == thisLibrary && len(s.keys) > 0 && s.protocols[0] != 1 && s.protocols[1] == 1 {
+				continue // the first node rejects the second node's encryption (W86)
+			}
 			t.Run(fmt.Sprintf("%v/%s-%s", s, pair[0].Name(), pair[1].Name()), func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) { f(t, s, pair[0], pair[1]) })
