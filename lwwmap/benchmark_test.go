@@ -1,4 +1,4 @@
-package lwwmap_test
+package lwwmap
 
 // This file benchmarks writes to a map, and loading a saved map.
 
@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/memberlist/memberlist/lwwmap"
 )
 
 type service struct {
@@ -20,8 +18,8 @@ func newService(i, numTags int) service {
 	return service{Address: fmt.Sprint("host-", i), Port: 8000 + i%100, Tags: strings.Fields(strings.Repeat("primary ", numTags))}
 }
 
-func newServiceMap(b *testing.B, numKeys int) *lwwmap.Map[service] {
-	m := lwwmap.New(lwwmap.Options[service]{Node: "a"})
+func newServiceMap(b *testing.B, numKeys int) *Map[service] {
+	m := New(Options[service]{Node: "a"})
 	for i := range numKeys {
 		if err := m.Set(fmt.Sprint("key-", i), newService(i, 2)); err != nil {
 			b.Fatal(err)
