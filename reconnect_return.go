@@ -27,7 +27,7 @@ const (
 // differ, a node can get several carriers or none, and in that case relies on its own side's.
 type returnWave struct {
 	endsAt instant
-	side   []sideMember // in the order of the ring
+	side   []*sideMember // in the order of the ring
 }
 
 // sideMember is a member of the local side of a returnWave.
@@ -64,21 +64,21 @@ func (rc *reconnector) newWave(now instant, first *member) *returnWave {
 	for _, m := range rc.table.order {
 		if m != first {
 			isLegacy := m != rc.self && rc.cluster.isLegacy(m)
-			w.side = append(w.side, sideMember{member: m, position: wavePosition(m), isLegacy: isLegacy})
+			w.side = append(w.side, &sideMember{member: m, position: wavePosition(m), isLegacy: isLegacy})
 		}
 	}
-	slices.SortFunc(w.side, func(a, b sideMember) int { return cmp.Compare(a.position, b.position) })
+	slices.SortFunc(w.side, func(a, b *sideMember) int { return cmp.Compare(a.position, b.position) })
 	return w
 }
 
 // assignCarrier returns the carrier for a node that has returned. There always is one, because the
 // local node belongs to the side.
 func (w *returnWave) assignCarrier(returned *member) *member {
-	i, _ := slices.BinarySearchFunc(w.side, wavePosition(returned), func(m sideMember, position uint64) int {
+	i, _ := slices.BinarySearchFunc(w.side, wavePosition(returned), func(m *sideMember, position uint64) int {
 		return cmp.Compare(m.position, position)
 	})
 	for ; ; i++ {
-		if m := &w.side[i%len(w.side)]; m.member != returned && !m.isLegacy && !m.isGone() {
+		if m := w.side[i%len(w.side)]; m.member != returned && !m.isLegacy && !m.isGone() {
 			m.isCarrier = true
 			return m.member
 		}
@@ -89,7 +89,7 @@ func (w *returnWave) assignCarrier(returned *member) *member {
 // the next carrier on the ring. The returned nodes do not reach all of them if their link is slow,
 // if they are few, or if they run hashicorp/memberlist.
 func (w *returnWave) followers(carrier *member) (nodes []*Node) {
-	i := slices.IndexFunc(w.side, func(m sideMember) bool { return m.member == carrier })
+	i := slices.IndexFunc(w.side, func(m *sideMember) bool { return m.member == carrier })
 	for i++; !w.side[i%len(w.side)].isCarrier && len(nodes) < maxFollowers; i++ {
 		if m := w.side[i%len(w.side)]; !m.isGone() {
 			nodes = append(nodes, m.node)
