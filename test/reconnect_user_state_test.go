@@ -191,29 +191,15 @@ func TestReconnectCarriesUserStateBeforeReturnedNodeLeaves(t *testing.T) {
 	})
 }
 
-// stuckSet is a textSet whose LocalState takes longer than TCPTimeout once isStuck is set.
-type stuckSet struct {
-	*textSet
-	isStuck atomic.Bool
-}
-
-func (s *stuckSet) LocalState(join bool) []byte {
-	if s.isStuck.Load() {
-		time.Sleep(30 * time.Second)
-	}
-	return s.textSet.LocalState(join)
-}
-
 func TestJoinDoesNotWaitForFetchFromStuckPeer(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
-		stuck := &stuckSet{textSet: newTextSet()}
-		c.grow(1, sets.attach, func(cfg *memberlist.Config) { cfg.Delegate = stuck })
+		c.grow(1, sets.attach)
 		c.grow(2, sets.attach, func(cfg *memberlist.Config) { cfg.ReconnectInterval = 0 })
 		time.Sleep(10 * time.Second)
 		require.NoError(t, c.nodes[2].Shutdown())
 		time.Sleep(time.Minute)
-		stuck.isStuck.Store(true)
+		sets["n1"].isSlow.Store(true)
 		restarted := c.restart(2, sets.attach)
 		waitUntil(t, time.Minute, "n1 finds the node", func() bool { return restarted.NumMembers() > 1 })
 
@@ -249,15 +235,15 @@ func TestReconnectCarriesUserStateDespiteNodeSelection(t *testing.T) {
 func TestReconnectCarriesUserStatePastStuckMember(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
-		stuck := &stuckSet{textSet: newTextSet()}
-		c.grow(1, slowTextSets{}.attach, noPushPull, func(cfg *memberlist.Config) { cfg.Delegate = stuck })
+		stuck := slowTextSets{}
+		c.grow(1, stuck.attach, noPushPull)
 		c.grow(6, sets.attach, noPushPull)
 		c.isolateLast()
 		sets["n7"].write("a")
-		stuck.isStuck.Store(true)
+		stuck.setSlow(true)
 		c.healMembership()
 		waitUntil(t, 2*time.Second, "the user state follows", func() bool { return sets.allHave("a") })
-		stuck.isStuck.Store(false)
+		stuck.setSlow(false)
 		time.Sleep(time.Minute) // for the calls to LocalState
 	})
 }
