@@ -2,8 +2,8 @@ package memberlist
 
 // This file keeps the local node's transfers of the user state from competing for a slow link:
 //
-//   - A fetch of the user state gives way to the push/pulls of a join. A node that restarts is often
-//     found by a peer at about the time of its Join, which the fetch could make fail.
+//   - A fetch of the user state gives way to the push/pulls of a join. A node that restarts is
+//     often found by a peer at about the time of its Join, which the fetch could make fail.
 //   - A carrier serves one node at a time (reconnect_carry.go).
 //   - The periodic push/pull waits for carriers and fetches, and so does Leave.
 
@@ -48,8 +48,8 @@ func (g *transferGroup) wait(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// watchResponse calls the request's onLinkIdle if the response is overdue, as when the peer is stuck
-// in LocalState. Such a peer would otherwise delay the transfers with other peers.
+// watchResponse calls the request's onLinkIdle if the response is overdue, as when the peer is
+// stuck in LocalState. Such a peer would otherwise delay the transfers with other peers.
 func (es *exchangeStream) watchResponse() {
 	onLinkIdle := es.exchange.onLinkIdle
 	var overdue *time.Timer
@@ -66,8 +66,8 @@ func (es *exchangeStream) watchResponse() {
 	}
 }
 
-// fetchContext returns the context for the push/pull of a fetch. It ends when a seed responds to the
-// node's first join. Later joins do not interrupt a fetch, because a loop would starve it.
+// fetchContext returns the context for the push/pull of a fetch. It ends when a seed responds to
+// the node's first join. Later joins do not interrupt a fetch, because a loop would starve it.
 func (sm *streamManager) fetchContext() context.Context {
 	if sm.beforeJoin.Err() == nil {
 		return sm.beforeJoin

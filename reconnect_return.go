@@ -24,7 +24,8 @@ const (
 // returnWave is a series of returns that are taken for the end of one partition. The members that
 // the local node had at its start are the local side. They all place that side on a ring, on which
 // the carrier for a returned node is its successor. That does not take any message. If their views
-// differ, a node can get several carriers or none, and in that case relies on its own side's.
+// differ, a returned node can get several carriers, or none. Without a carrier, it gets the user
+// state when it acts as a carrier itself, or from a carrier on its own side.
 type returnWave struct {
 	endsAt instant
 	side   []*sideMember // in the order of the ring

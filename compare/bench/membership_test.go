@@ -1,6 +1,7 @@
 package bench
 
-// This file benchmarks Join, Leave and Shutdown on loopback sockets. The CPU time includes the peers.
+// This file benchmarks Join, Leave and Shutdown on loopback sockets. The CPU time includes the
+// peers.
 
 import (
 	"fmt"
