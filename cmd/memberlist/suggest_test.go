@@ -4,8 +4,11 @@ package main
 
 import (
 	"encoding/base64"
+	"fmt"
 	"html"
 	"io"
+	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -13,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -61,6 +65,26 @@ func paste(t *testing.T, line string, env []string) string {
 	return string(out)
 }
 
+var (
+	firstFixedPort = 12000 + rand.IntN(4000)
+	numFixedPorts  atomic.Int32 // how many ports fixedAddr has tried
+)
+
+// fixedAddr returns an unused loopback address. Its port is below the ephemeral range, so that
+// another test's node does not get the port after the process that used it has ended.
+func fixedAddr(t *testing.T) string {
+	t.Helper()
+	for range 100 {
+		addr := fmt.Sprint("127.0.0.1:", firstFixedPort+int(numFixedPorts.Add(1)))
+		if listener, err := net.Listen("tcp", addr); err == nil {
+			require.NoError(t, listener.Close())
+			return addr
+		}
+	}
+	require.FailNow(t, "no port is available")
+	return ""
+}
+
 // Two agents of three crash. One is removed with the status page's command, the other with
 // doctor's.
 func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
@@ -86,7 +110,7 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			start := func(name string, more ...string) (*exec.Cmd, <-chan string) {
-				agent := cliCommand(t.Context(), slices.Concat([]string{"agent", "-name", name, "-bind", "127.0.0.1:0"}, c.flags, more)...)
+				agent := cliCommand(t.Context(), slices.Concat([]string{"agent", "-name", name, "-bind", fixedAddr(t)}, c.flags, more)...)
 				t.Cleanup(func() { _ = agent.Wait() })
 				return agent, startLines(t, agent)
 			}
