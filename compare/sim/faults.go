@@ -231,9 +231,9 @@ func churn(r *Run) {
 }
 
 // joinNextRunning joins a node through the next running node, retrying once per second until it
-// succeeds.
+// succeeds or the node is killed, which may happen before the first attempt.
 func (r *Run) joinNextRunning(number int) {
-	for n := r.Node(number); n == r.Node(number); time.Sleep(time.Second) {
+	for n := r.Node(number); n != nil && n == r.Node(number); time.Sleep(time.Second) {
 		seed := (number + 1) % r.Size
 		for r.Node(seed) == nil {
 			seed = (seed + 1) % r.Size
