@@ -56,8 +56,9 @@ func (sm *streamManager) passOnUserState(t streamTask) {
 // attemptCarry exchanges the user state with n, and logs a failure. hasJustReturned is set if n may
 // have restarted a moment ago.
 //
-// Otherwise n must first ack a ping to its name, because it may have crashed unnoticed. A process
-// of another cluster at its address would then receive the members, and merge the clusters.
+// Otherwise n must first ack a ping to its name, because it may have crashed unnoticed. Without
+// that ping, a process of another cluster at its address would receive the members, and the
+// clusters would merge.
 //
 // The member lists come next. They show whether n has a user state, and contain the tombstones that
 // either side has missed, which matter without a Delegate too.
