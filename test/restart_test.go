@@ -100,14 +100,15 @@ func TestRestartOfNodesThatMeetEachOtherFirst(t *testing.T) {
 }
 
 // A seed that was left alone has had no peer to gossip the leaves to, so it sends them to the first
-// node that returns. By then, that node has the refutations of the other new processes.
+// node that returns. That node waits for the refutations of the other new processes, which the
+// leaves often overtake at this latency.
 func TestRestartOutrunsLeavesThatSeedStillGossips(t *testing.T) {
 	t.Parallel()
 	for run := range numRuns(12, 24) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, base *cluster) {
 				c := newScenarioCluster(base, 3, scenario{})
-				c.network.SetLatency(time.Millisecond, 0)
+				c.network.SetLatency(40*time.Millisecond, 0)
 				c.stop("n2", true)
 				c.stop("n3", true)
 				time.Sleep(10*time.Second + time.Duration(run)*23*time.Millisecond)
