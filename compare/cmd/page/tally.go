@@ -37,8 +37,8 @@ func describeTally(t table) (string, error) {
 			ties++
 		}
 	}
-	return fmt.Sprintf("The table shows some of the %d recorded faults. Compared with v0.7.0 with rejoin, this "+
-		"library did better in %d, about the same in %d and worse in %d. %s",
+	return fmt.Sprintf("The table shows some of the %d recorded faults. In those that also ran with v0.7.0 with "+
+		"rejoin, this library did better in %d, about the same in %d and worse in %d. %s",
 		len(t.rows), wins, ties, losses, tallyCriterion), nil
 }
 

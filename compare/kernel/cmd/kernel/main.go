@@ -56,7 +56,8 @@ func main() {
 		log.Fatal(err)
 	}
 	if o.quick {
-		o.Warmup, o.StableFor, o.Timeout = 5*time.Second, 15*time.Second, 45*time.Second
+		o.Warmup = 5 * time.Second
+		o.StableFor = 15 * time.Second
 	}
 	if err := kernel.CheckRequirements(); err != nil {
 		log.Fatal(err)
