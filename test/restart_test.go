@@ -99,9 +99,8 @@ func TestRestartOfNodesThatMeetEachOtherFirst(t *testing.T) {
 	}
 }
 
-// A seed that was left alone has had no peer to gossip the leaves to, so it sends them to the first
-// node that returns. That node waits for the refutations of the other new processes, which the
-// leaves often overtake at this latency.
+// A seed that was left alone has had no peer to gossip the leaves to. The first node that returns
+// must not apply them to the other new processes, whose refutations take a round trip.
 func TestRestartOutrunsLeavesThatSeedStillGossips(t *testing.T) {
 	t.Parallel()
 	for run := range numRuns(12, 24) {
@@ -111,7 +110,8 @@ func TestRestartOutrunsLeavesThatSeedStillGossips(t *testing.T) {
 				c.network.SetLatency(40*time.Millisecond, 0)
 				c.stop("n2", true)
 				c.stop("n3", true)
-				time.Sleep(10*time.Second + time.Duration(run)*23*time.Millisecond)
+				downtimes := []time.Duration{10 * time.Second, 40 * time.Second} // around GossipToTheDeadTime
+				time.Sleep(downtimes[run%2] + time.Duration(run)*23*time.Millisecond)
 				first := c.startNode("n2")
 				second := c.startNode("n3")
 				joinNode(t, second, first)
