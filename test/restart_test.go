@@ -101,7 +101,7 @@ func TestRestartOfNodesThatMeetEachOtherFirst(t *testing.T) {
 
 // A seed that was left alone has had no peer to gossip the leaves to. The first node that returns
 // must not apply them to the other new processes, whose refutations take a round trip.
-func TestRestartOutrunsLeavesThatSeedStillGossips(t *testing.T) {
+func TestRestartSurvivesLeavesThatLoneSeedHasQueued(t *testing.T) {
 	t.Parallel()
 	for run := range numRuns(12, 24) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
