@@ -351,8 +351,8 @@ func TestEventsMayEachCallUpdateNode(t *testing.T) {
 // The reentrancy tests cover every method and callback only if their tables list them all.
 func TestDelegateReentrancyTablesAreComplete(t *testing.T) {
 	typ := reflect.TypeFor[*Memberlist]()
-	for i := range typ.NumMethod() {
-		require.Contains(t, methodCalls, typ.Method(i).Name)
+	for method := range typ.Methods() {
+		require.Contains(t, methodCalls, method.Name)
 	}
 	requireLen(t, methodCalls, typ.NumMethod())
 	for _, iface := range []reflect.Type{
@@ -360,8 +360,8 @@ func TestDelegateReentrancyTablesAreComplete(t *testing.T) {
 		reflect.TypeFor[AliveDelegate](), reflect.TypeFor[ConflictDelegate](), reflect.TypeFor[MergeDelegate](),
 		reflect.TypeFor[PingDelegate](), reflect.TypeFor[NodeSelectionDelegate](),
 	} {
-		for i := range iface.NumMethod() {
-			name := iface.Method(i).Name
+		for method := range iface.Methods() {
+			name := method.Name
 			found := false
 			for callback := range callbackTriggers {
 				found = found || callback == name || strings.HasPrefix(callback, name+" ")

@@ -39,8 +39,7 @@ func ExampleMergeDelegate() {
 	defer b.Shutdown()
 
 	_, err := b.Join([]string{a.LocalNode().Address()})
-	var rejected *RejectedError
-	if errors.As(err, &rejected) {
+	if rejected, ok := errors.AsType[*RejectedError](err); ok {
 		fmt.Println(rejected.Reason)
 	}
 	// Output: b belongs to "staging", not "production"

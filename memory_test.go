@@ -74,8 +74,7 @@ func (c *census) lockMutexes(v reflect.Value) {
 	if !v.CanAddr() {
 		return
 	}
-	for i := range v.NumField() {
-		f := v.Field(i)
+	for _, f := range v.Fields() {
 		if f.Type().PkgPath() != "sync" {
 			continue
 		}

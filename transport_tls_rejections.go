@@ -111,8 +111,7 @@ func (r *certRejections) recordNamed(peer string, err error) {
 // record the rejection themselves.
 func (r *certRejections) recordFailedHandshake(c *tlsConn, err error) {
 	state := c.ConnectionState()
-	var denied *deniedHelloError
-	if errors.As(err, &denied) {
+	if denied, ok := errors.AsType[*deniedHelloError](err); ok {
 		state = tls.ConnectionState{NegotiatedProtocol: denied.protocol, ServerName: denied.serverName}
 	}
 	isNode := strings.HasSuffix(state.NegotiatedProtocol, helloV2Suffix)

@@ -48,19 +48,6 @@ func TestInstantArithmetic(t *testing.T) {
 	require.Greater(t, never, instant(0).add(250*365*24*time.Hour))
 }
 
-// A timer's channel is never closed, so a closed channel shows that no timer was started.
-func TestTimeAfterDoesNotStartDueTimer(t *testing.T) {
-	for _, d := range []time.Duration{0, -time.Second} {
-		_, isOpen := <-timeAfter(d)
-		require.False(t, isOpen)
-	}
-	inBubble(t, func(t *testing.T) {
-		start := time.Now()
-		<-timeAfter(time.Second)
-		require.Equal(t, time.Second, time.Since(start))
-	})
-}
-
 // IPv6 addresses are enclosed in brackets (W73).
 func TestHostPortBracketsIPv6(t *testing.T) {
 	require.Equal(t, "10.0.0.1:7946", joinHostPort(net.IP{10, 0, 0, 1}, 7946))

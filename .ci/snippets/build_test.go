@@ -67,8 +67,8 @@ func build(t *testing.T, variants []variant) (dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	write("go.mod", "module hello\n\ngo 1.25.0\n")
-	write("go.work", fmt.Sprintf("go 1.25.0\n\nuse .\nuse %q\n", library))
+	write("go.mod", "module hello\n\ngo 1.27.0\n")
+	write("go.work", fmt.Sprintf("go 1.27.0\n\nuse .\nuse %q\n", library))
 	command := exec.Command("go", "build", "-gcflags=-e -N -l", "-ldflags=-s -w", "-o", "hello")
 	command.Dir = dir
 	command.Env = append(os.Environ(), "GOWORK="+filepath.Join(dir, "go.work"))

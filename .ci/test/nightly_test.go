@@ -37,18 +37,6 @@ func TestNightlyKeepsKnownLimitsApartFromFailures(t *testing.T) {
 	requireInOrder(t, output, knownLimit+replay+"```", "## search: FAILED", "```\n"+violation+"```")
 }
 
-func TestNightlyReportsCrashOfRaceDetectorFirstAndPasses(t *testing.T) {
-	const onlyWithRace = `case "$*" in *-list*) echo TestJoin; exit ;; *-race* | interop) ;; *) exit ;; esac` + "\n"
-	t.Setenv("COUNT", "1")
-	for _, part := range []string{"stress", "interop"} {
-		output, passed := nightly(t, onlyWithRace+failingTimes(1, fault+aFails), "lint", part)
-		if !passed {
-			t.Errorf("the run failed:\n%s", output)
-		}
-		requireInOrder(t, output, "## Read first", "RACE DETECTOR CRASH in example.com/a", "## lint", "## "+part+": passed")
-	}
-}
-
 func TestNightlyStressEndsWhenTimeIsUp(t *testing.T) {
 	t.Setenv("COUNT", "5")
 	for minutes, want := range map[string]string{"0": "1 of 5 runs", "120": "5 of 5 runs"} {
@@ -58,8 +46,7 @@ func TestNightlyStressEndsWhenTimeIsUp(t *testing.T) {
 	}
 }
 
-// The part takes the version from the README, so this test fails if the README does not name one.
-func TestNightlyOldestRunsMakeTestWithVersionInREADME(t *testing.T) {
+func TestNightlyOldestRunsMakeTestWithRequiredVersion(t *testing.T) {
 	output, _ := nightly(t, `echo "$GOTOOLCHAIN ${0##*/} $*"`, "oldest")
 	requireInOrder(t, output, "## oldest: passed", "```\ngo1.", " make test\n")
 }

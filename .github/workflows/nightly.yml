@@ -12,7 +12,7 @@ permissions:
   contents: read
 
 env:
-  GO_VERSION: "1.26.8" # must be the same as in ci.yml
+  GO_VERSION: "1.27.5" # must be the same as in ci.yml
 
 jobs:
   # Together, the nightly parts may exceed the six hours that a job can take, so each gets a job.

@@ -10,12 +10,10 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"go/version"
 	"io"
 	"log"
 	"net"
 	"net/http"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -64,28 +62,9 @@ func forEachApplication(t *testing.T, test func(t *testing.T, c *framedCluster))
 	}
 	for _, a := range applications {
 		t.Run(a.String(), func(t *testing.T) {
-			if a.transport == client.TransportCkit {
-				reserveHTTP2Server(t)
-			}
 			inVirtualTime(t, func(t *testing.T, n *testNetwork) { test(t, newFramedCluster(n, a)) })
 		})
 	}
-}
-
-// http2ServerMu is held by the test that runs HTTP/2 servers in virtual time.
-var http2ServerMu sync.Mutex
-
-// reserveHTTP2Server lets t run HTTP/2 servers in a synctest bubble. In Go 1.25, all servers share a
-// pool of channels, and a channel from another bubble causes a panic. Such tests therefore take
-// turns, and each empties the pool.
-func reserveHTTP2Server(t *testing.T) {
-	if version.Compare(runtime.Version(), "go1.26") >= 0 {
-		return
-	}
-	http2ServerMu.Lock()
-	t.Cleanup(http2ServerMu.Unlock)
-	runtime.GC() // a pool keeps its contents for one collection
-	runtime.GC()
 }
 
 // framedCluster is a cluster that the commands can reach only through an application's framing.
@@ -103,8 +82,7 @@ func newFramedCluster(n *testNetwork, a application) *framedCluster {
 	ca, cert, key := testcert.WriteValidFor(n.t, 28*24*time.Hour)
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(n.t, err)
-	// The default key exchange, which includes ML-KEM, takes more CPU time.
-	config := &tls.Config{Certificates: []tls.Certificate{pair}, CurvePreferences: []tls.CurveID{tls.X25519}}
+	config := &tls.Config{Certificates: []tls.Certificate{pair}}
 	if a.transport == client.TransportCkit && !a.lacksALPN {
 		config.NextProtos = []string{"h2"}
 	}

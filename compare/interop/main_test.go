@@ -4,9 +4,7 @@ package interop_test
 
 import (
 	"os"
-	"runtime"
 	"runtime/debug"
-	"slices"
 	"testing"
 )
 
@@ -14,12 +12,5 @@ func TestMain(m *testing.M) {
 	// v0.7.0 allocates heavily, so with the default setting most of the time would go to garbage
 	// collection.
 	debug.SetGCPercent(400)
-
-	// In a synctest bubble, an overdue timer runs on the thread that checks it, and v0.7.0's
-	// tickers trigger that. If two threads do so concurrently, Go 1.26's race detector crashes
-	// (golang/go#78156). It still finds races on a single thread.
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		runtime.GOMAXPROCS(1)
-	}
 	os.Exit(m.Run())
 }

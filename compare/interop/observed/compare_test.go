@@ -59,8 +59,7 @@ type expected struct {
 }
 
 func TestMain(m *testing.M) {
-	// A synctest bubble is fastest on one thread. With more, v0.7.0's tickers can also crash Go
-	// 1.26's race detector (golang/go#78156).
+	// A synctest bubble is fastest on one thread.
 	runtime.GOMAXPROCS(1)
 	// v0.7.0 allocates heavily, so by default most of the time would go to garbage collection.
 	debug.SetGCPercent(400)

@@ -15,7 +15,7 @@ import (
 var sample = map[string]string{
 	"go.mod": `module example.com/program
 
-go 1.25
+go 1.27
 
 require github.com/hashicorp/memberlist v0.7.0
 
