@@ -276,7 +276,7 @@ func (c bufferWatchingConn) Read(b []byte) (int, error) {
 func TestStreamMemoryIsUnreachableOnceReleased(t *testing.T) {
 	for name, rejection := range map[string]error{"merged": nil, "rejected": errors.New("not welcome")} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
+			runBubble(t, func(t *testing.T) {
 				var readBuffer, userState weak.Pointer[byte]
 				c := newTestCluster(t)
 				m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
