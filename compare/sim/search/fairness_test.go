@@ -124,3 +124,10 @@ func TestLongestCallEndsWhenItsProcessStops(t *testing.T) {
 		c.to = returnedAt
 	})
 }
+
+// The receivers need 20 s for the last writes, whereas their lists are right within a second.
+func TestLastWritesDoNotCountAsLostWhileReceiverDeliversThem(t *testing.T) {
+	ours := runPlan(t, "Nodes=2 NoRelay=true NoState=true LastWrites=20 NotifyMsgDelay=1s LeaveTimeout=5s", Current).Measurements
+	require.Contains(t, ours, metricLastWritesLost)
+	require.Zero(t, ours[metricLastWritesLost].Value)
+}
