@@ -46,6 +46,12 @@ var upgradeCosts = []cost{
 		metrics:   []Metric{metricHealing, metricConvergence},
 		maxExcess: unlimited,
 	},
+	{
+		situation: "a leave now bypasses that queue, so it overtakes rebroadcasts more often",
+		applies:   func(p Plan, su *Setup) bool { return su.hasSlowTransport() && mayOvertake(p, su) },
+		metrics:   []Metric{metricOvertaken},
+		maxExcess: 25,
+	},
 }
 
 // hasPassiveReturn reports whether a node restarts, and waits to be found.
