@@ -149,7 +149,9 @@ func inBubble(t *testing.T, f func(t *testing.T)) {
 }
 
 // runBubble is inBubble without t.Parallel. It is for tests that run several bubbles, and for tests
-// that inspect process-wide state such as the heap, the global metrics or the log.
+// that inspect process-wide state such as the heap, the global metrics or the log. That includes
+// tests that check the calls to an empty Delegate, because a queue in a parallel test can cause a
+// further call; see numBlockedDraws.
 //
 // A bubble's clock does not advance while a goroutine waits for a mutex, so a deadlock on a mutex
 // would hang the test. A real-time watchdog turns that into a failure that prints all stacks.
