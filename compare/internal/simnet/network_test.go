@@ -477,6 +477,21 @@ func TestDialTimingAndErrors(t *testing.T) {
 	})
 }
 
+// If the dial succeeded, a probe could reach a restarted node over TCP although later packets were
+// still lost.
+func TestDialToClosedEndpointIsRefusedAfterRestart(t *testing.T) {
+	inNetwork(t, Conditions{Latency: Fixed(5 * time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*receiver) {
+		addr := b[1].Addr()
+		b[1].Close()
+		n.After(7*time.Millisecond, func() { n.Listen(addr) })
+		_, err := b[0].Dial(addr.String(), time.Second)
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
+
+		_, err = b[0].Dial(addr.String(), time.Second)
+		require.NoError(t, err)
+	})
+}
+
 func TestStreamDeadlines(t *testing.T) {
 	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)

@@ -105,7 +105,7 @@ type handshake struct {
 	from      *Endpoint
 	to        string
 	tries     int
-	arrived   bool // the request has arrived, and the response is in flight
+	reached   *Endpoint // the endpoint whose response is in flight, or nil before the request arrives
 	result    chan dialResult
 	abandoned bool
 }
@@ -115,20 +115,22 @@ type dialResult struct {
 	err  error
 }
 
+// fire sends the request, or delivers its response. Like a packet, the request goes to the endpoint
+// that has the address when it is sent, and not to one that replaces that endpoint afterward.
 func (h *handshake) fire(n *Network, now time.Duration) {
 	peer := n.endpoints[h.to]
 	switch {
 	case h.abandoned:
 	case h.from.closed:
 		h.result <- dialResult{err: net.ErrClosed}
-	case h.from.streamsRefused || h.arrived && peer.closed:
+	case h.from.streamsRefused || (h.reached != nil && h.reached.closed):
 		h.result <- dialResult{err: syscall.ECONNREFUSED}
-	case h.arrived:
-		h.complete(n, peer, now)
+	case h.reached != nil:
+		h.complete(n, h.reached, now)
 	case h.from.stalled:
 		n.schedule(h.from.stalledUntil, h)
 	case peer != nil && n.passes(h.from, peer, nil) && n.passes(peer, h.from, nil) && len(peer.accept)+len(peer.heldStreams) < cap(peer.accept):
-		h.arrived = true
+		h.reached = peer
 		n.schedule(now+n.delay(h.from, peer)+n.delay(peer, h.from), h)
 	default:
 		h.tries++
