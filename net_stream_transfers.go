@@ -66,11 +66,16 @@ func (es *exchangeStream) watchResponse() {
 	}
 }
 
-// fetchContext returns the context for the push/pull of a fetch. It ends when a seed responds to
+// untilFirstJoin returns the context for the push/pull of a fetch. It ends when a seed responds to
 // the node's first join. Later joins do not interrupt a fetch, because a loop would starve it.
-func (sm *streamManager) fetchContext() context.Context {
-	if sm.beforeJoin.Err() == nil {
-		return sm.beforeJoin
+func (sm *streamManager) untilFirstJoin(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	if sm.beforeJoin.Err() != nil {
+		return ctx, cancel
 	}
-	return sm.lifecycle.ctx
+	stop := context.AfterFunc(sm.beforeJoin, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
