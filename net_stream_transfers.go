@@ -66,16 +66,11 @@ func (es *exchangeStream) watchResponse() {
 	}
 }
 
-// untilFirstJoin returns the context for the push/pull of a fetch. It ends when a seed responds to
+// fetchContext returns the context for the push/pull of a fetch. It ends when a seed responds to
 // the node's first join. Later joins do not interrupt a fetch, because a loop would starve it.
-func (sm *streamManager) untilFirstJoin(parent context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(parent)
-	if sm.beforeJoin.Err() != nil {
-		return ctx, cancel
+func (sm *streamManager) fetchContext() context.Context {
+	if sm.beforeJoin.Err() == nil {
+		return sm.beforeJoin
 	}
-	stop := context.AfterFunc(sm.beforeJoin, cancel)
-	return ctx, func() {
-		stop()
-		cancel()
-	}
+	return sm.lifecycle.ctx
 }

@@ -10,7 +10,6 @@ package memberlist
 
 import (
 	"cmp"
-	"context"
 	"sync"
 )
 
@@ -25,15 +24,8 @@ type initialState struct {
 		phase      initialStatePhase
 		numMerging int           // merges in progress whose action decides the phase
 		sources    fetchSources  // the sources for the next fetch
-		fetch      *runningFetch // nil except in the phase fetching
+		retry      chan struct{} // ends the backoff of the fetch; nil before the fetch
 	}
-}
-
-// runningFetch lets other exchanges influence a fetch. Its fields do not change.
-type runningFetch struct {
-	sources fetchSources
-	retry   chan struct{}      // ends the current backoff
-	end     context.CancelFunc // ends the fetch, because the state has arrived
 }
 
 func newInitialState(deps nodeDeps, e *engine, streams *streamManager) *initialState {
@@ -89,13 +81,12 @@ func (is *initialState) isFetching() bool {
 // pendingMerge is what beginMerge has decided for the end of a merge.
 type pendingMerge struct {
 	action userStateAction
-	fetch  *runningFetch // for actionRetryFetch and actionEndFetch: the fetch that was running
+	retry  chan struct{} // for actionRetryFetch: ends the backoff of the fetch that was running
 }
 
 // beginMerge decides what an admitted exchange means, before it is merged. The caller must pass the
-// result to endMerge after it has merged both the records and the user state. dialed is the peer's
-// address if the local node is the initiator.
-func (is *initialState) beginMerge(e *stateExchange, dialed Address) pendingMerge {
+// result to endMerge after it has merged both the records and the user state.
+func (is *initialState) beginMerge(e *stateExchange) pendingMerge {
 	summary := e.summary(is.config.Name)
 	var otherSide *Node
 	if summary.restoresOnlyMembership() {
@@ -103,23 +94,16 @@ func (is *initialState) beginMerge(e *stateExchange, dialed Address) pendingMerg
 		otherSide = newNode(s.Name.clone(), s.Addr, s.Port, nil, s.Vsn, s.State)
 		summary.peerIsUnknown = !is.hasRecordOf(otherSide)
 	}
-	var members []*Node
-	if summary.isOwnJoin && is.isFetching() {
-		members = is.engine.members()
-	}
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
-	if members != nil && is.mu.fetch != nil {
-		summary.peerIsSource = is.mu.fetch.sources.includeSeed(e.remote, dialed, members, is.config.Name)
-	}
 	decision := decideUserState(is.mu.phase, summary)
 	is.mu.phase = decision.phase
 	if decision.action.decidesPhase() {
 		is.mu.numMerging++
 		is.mu.sources.otherSide = cmp.Or(otherSide, is.mu.sources.otherSide)
 	}
-	return pendingMerge{action: decision.action, fetch: is.mu.fetch}
+	return pendingMerge{action: decision.action, retry: is.mu.retry}
 }
 
 // hasRecordOf reports whether the local node knows n, as a member or from a tombstone.
@@ -134,9 +118,7 @@ func (is *initialState) endMerge(e *stateExchange, pending pendingMerge) {
 	case pending.action.decidesPhase():
 		is.advancePhase(e, pending.action)
 	case pending.action == actionRetryFetch:
-		trySignal(pending.fetch.retry)
-	case pending.action == actionEndFetch:
-		pending.fetch.end()
+		trySignal(pending.retry)
 	}
 }
 
@@ -165,24 +147,22 @@ func (is *initialState) advancePhase(e *stateExchange, action userStateAction) {
 // startFetch starts to fetch the user state. The caller must hold is.mu.
 func (is *initialState) startFetch() {
 	is.mu.phase = initialStateFetching
-	ctx, end := context.WithCancel(is.lifecycle.ctx)
-	fetch := &runningFetch{sources: is.mu.sources, retry: make(chan struct{}, 1), end: end}
+	sources := is.mu.sources
 	is.mu.sources = fetchSources{}
-	is.mu.fetch = fetch
-	is.tasks.start(func() { is.runFetch(ctx, fetch) })
+	retry := make(chan struct{}, 1)
+	is.mu.retry = retry
+	is.tasks.start(func() { is.runFetch(sources, retry) })
 }
 
 // runFetch fetches the user state, and shares it with the node's own side. The phase changes in
 // between, because the node would otherwise report the shared state as incomplete.
-func (is *initialState) runFetch(ctx context.Context, fetch *runningFetch) {
-	ownSide := is.fetcher.fetch(ctx, fetch.sources, fetch.retry)
-	fetch.end()
-	if is.lifecycle.isShutdown() {
+func (is *initialState) runFetch(sources fetchSources, retry <-chan struct{}) {
+	ownSide, ok := is.fetcher.fetch(sources, retry)
+	if !ok {
 		return
 	}
 	is.mu.Lock()
 	is.mu.phase = initialStateFetched
-	is.mu.fetch = nil
 	is.mu.Unlock()
 	is.fetcher.shareWith(ownSide)
 }

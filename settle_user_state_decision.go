@@ -35,8 +35,7 @@ const (
 	// They may still turn out to be a few nodes of a larger cluster that restarted together.
 	initialStateReceived
 
-	// initialStateFetching means that a fetch is running. Only its success ends this phase, or a join
-	// that takes its place.
+	// initialStateFetching means that a fetch is running. Only its success ends this phase.
 	initialStateFetching
 
 	// initialStateFetched means that a fetch has delivered the state, or has found that the peers
@@ -67,10 +66,6 @@ type exchangeSummary struct {
 	// peerIsUnknown is set if the local node has neither a member nor a tombstone for the peer. It
 	// matters only if restoresOnlyMembership is true.
 	peerIsUnknown bool
-
-	// peerIsSource is set if the node joins a peer during a fetch, and that peer is as good a source of
-	// the user state as those of the fetch.
-	peerIsSource bool
 }
 
 // hasWholeState reports whether the peer has sent a user state that stands for the cluster's.
@@ -102,7 +97,6 @@ const (
 	actionFetch                          // start the fetch
 	actionFetchOnRequest                 // leave the start of the fetch to initialState.ensureState
 	actionRetryFetch                     // end the backoff of the running fetch
-	actionEndFetch                       // take the merged user state for the result of the running fetch
 )
 
 // decidesPhase reports whether the action sets the phase after the merge; see phaseAfterMerge.
@@ -153,15 +147,11 @@ func actionWithoutState(x exchangeSummary) userStateAction {
 	return actionFetch
 }
 
-// actionWhileFetching returns the action of a node that is fetching the user state. A join with one
-// of the fetch's sources replaces the fetch, which would only transfer the same state again. Any other
-// exchange can only show that streams work again, because the peer may have restarted together with
-// the local node.
+// actionWhileFetching returns the action of a node that is fetching the user state. An exchange can
+// show that streams work again. It does not replace the fetch, because the peer may have restarted
+// together with the local node.
 func actionWhileFetching(x exchangeSummary) userStateAction {
-	switch {
-	case x.isOwnJoin && x.peerIsSource && x.carriesState && !x.peerIncomplete:
-		return actionEndFetch
-	case x.isOwnJoin || x.deliversState():
+	if x.isOwnJoin || x.deliversState() {
 		return actionRetryFetch
 	}
 	return actionNone

@@ -4,7 +4,6 @@ package memberlist
 // user state. test/reconnect_*_test.go tests what applications observe of these decisions.
 
 import (
-	"net"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -37,11 +36,6 @@ func (x exchangeSummary) withIncompletePeer() exchangeSummary {
 func (x exchangeSummary) withUnknownPeer() exchangeSummary {
 	x.peerIsUnknown = true
 	return x
-}
-
-func (x exchangeSummary) asJoinWithSource() exchangeSummary {
-	x.peerIsSource = true
-	return x.asOwnJoin()
 }
 
 func (x exchangeSummary) withoutPeer() exchangeSummary {
@@ -95,8 +89,6 @@ func TestUserStateDecisionInEachSituation(t *testing.T) {
 
 		{"the state arrives during a fetch", fetching, pushPull(5, 5), fetching, actionRetryFetch},
 		{"the node joins during a fetch", fetching, pushPull(5, 1).asOwnJoin(), fetching, actionRetryFetch},
-		{"the node joins a source of the fetch", fetching, pushPull(5, 5).asJoinWithSource(), fetching, actionEndFetch},
-		{"that source lacks the state", fetching, pushPull(5, 5).asJoinWithSource().withIncompletePeer(), fetching, actionRetryFetch},
 		{"the node is joined during a fetch", fetching, pushPull(5, 1), fetching, actionNone},
 		{"a reconnect during a fetch", fetching, listsOnly(1, 4).withUnknownPeer(), fetching, actionNone},
 	} {
@@ -133,31 +125,5 @@ func TestUserStateFetchPrevailsOverEarlierMerge(t *testing.T) {
 			_, applies := phaseAfterMerge(current, action, true)
 			assert.False(t, applies, "phase %d, action %d", current, action)
 		}
-	}
-}
-
-func TestFetchSourcesIncludeOnlySeedsThatKnowTheCluster(t *testing.T) {
-	members := []*Node{{Name: "self"}, {Name: "seed"}, {Name: "other"}}
-	seed := pushNodeState{Name: borrow("seed"), Addr: net.IP{10, 0, 0, 1}, Port: 7946}
-	withOther := func(state NodeStateType) []pushNodeState {
-		return []pushNodeState{seed, {Name: borrow("other"), Addr: net.IP{10, 0, 0, 2}, Port: 7946, State: state}}
-	}
-	for _, tt := range []struct {
-		situation string
-		sources   fetchSources
-		records   []pushNodeState
-		want      bool
-	}{
-		{"the seed lists every peer", fetchSources{}, withOther(StateAlive), true},
-		{"it has seen a peer leave", fetchSources{}, withOther(StateLeft), true},
-		{"it has lost a peer", fetchSources{}, withOther(StateDead), false},
-		{"it does not know a peer", fetchSources{}, []pushNodeState{seed}, false},
-		{"it advertises another address", fetchSources{}, withOther(StateAlive)[1:], false},
-		{"it is on the node's own side", fetchSources{knownBefore: map[string]bool{"seed": true}}, withOther(StateAlive), false},
-		{"it has reconnected the node", fetchSources{otherSide: members[1]}, withOther(StateDead), true},
-		{"another peer has", fetchSources{otherSide: members[2]}, withOther(StateAlive), false},
-	} {
-		got := tt.sources.includeSeed(tt.records, Address{Addr: "10.0.0.1:7946"}, members, "self")
-		assert.Equal(t, tt.want, got, tt.situation)
 	}
 }

@@ -289,38 +289,15 @@ func (s slowOutsideJoins) LocalState(join bool) []byte {
 	return s.textSet.LocalState(join)
 }
 
-// n1 is stuck in the fetch's push/pull for longer than the node needs to settle.
-func TestJoinReplacesFetchFromSamePeer(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		sets := slowTextSets{}
-		c.grow(2, sets.attach, noPushPull, func(cfg *memberlist.Config) { cfg.Delegate = slowOutsideJoins{sets[cfg.Name].textSet} })
-		sets["n1"].write("a")
-		c.crashLast()
-		restarted := c.restart(1, sets.attach, noPushPull)
-		waitUntil(t, time.Minute, "n1 finds the node", func() bool { return restarted.NumMembers() > 1 })
-
-		_, err := restarted.Join(addresses(c.nodes[0]))
-		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-		defer cancel()
-		require.NoError(t, restarted.WaitSettled(ctx, memberlist.SettleOptions{Quiet: 500 * time.Millisecond}))
-		require.True(t, sets["n2"].has("a"))
-		time.Sleep(time.Minute) // for the calls to LocalState
-	})
-}
-
-// Only n1 reconnects, so the joins with n2 do not replace the fetch.
 func TestJoinLoopDoesNotStarveFetch(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sets := slowTextSets{}
-		slowState := func(cfg *memberlist.Config) { cfg.Delegate = slowOutsideJoins{newTextSet()} }
-		c.grow(1, sets.attach, noPushPull, slowState)
-		c.grow(2, sets.attach, noPushPull, slowState, noReconnect)
+		c.grow(2, sets.attach, noPushPull, func(cfg *memberlist.Config) { cfg.Delegate = slowOutsideJoins{newTextSet()} })
 		c.crashLast()
-		restarted := c.restart(2, sets.attach, noPushPull)
+		restarted := c.restart(1, sets.attach, noPushPull)
 		waitUntil(t, time.Minute, "n1 finds the node", func() bool { return restarted.NumMembers() > 1 })
 		waitUntil(t, 20*time.Second, "the node settles", func() bool {
-			_, err := restarted.Join(addresses(c.nodes[1]))
+			_, err := restarted.Join(addresses(c.nodes[0]))
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
 			defer cancel()
