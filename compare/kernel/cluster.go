@@ -282,12 +282,10 @@ func (c *Cluster) signal(signal syscall.Signal, nodes ...int) {
 
 // maxUsage returns the highest usage of each resource by any node. Because no fault is active when
 // it is called, it also checks that each node's member list agrees with its events.
+//
+// It asks one node at a time. Measuring a heap takes several garbage collections, and if all nodes
+// ran them at once, they would starve the clusters that share the machine.
 func (c *Cluster) maxUsage() (most Usage) {
-	for _, p := range c.processes {
-		if p != nil {
-			fmt.Fprintln(p.input)
-		}
-	}
 	for node, p := range c.processes {
 		if p == nil {
 			continue
@@ -297,6 +295,7 @@ func (c *Cluster) maxUsage() (most Usage) {
 			c.fail(err)
 			continue
 		}
+		fmt.Fprintln(p.input)
 		select {
 		case response := <-p.responses:
 			most.Goroutines = max(most.Goroutines, response.Usage.Goroutines)
